@@ -19,7 +19,7 @@ use super::cursor::Cursor;
 use super::hand_over::HandOver;
 use super::held_claims::HeldClaims;
 use super::reader::{Reader, Wanted};
-use super::taken_jobs::{Claim, TakenJobs};
+use super::taken_jobs::{Pickup, TakenJobs};
 use crate::api::ClaimNotice;
 use crate::mcp::format::arguments::{Encoding, PublishArguments};
 use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
@@ -177,16 +177,16 @@ impl AgentInbox {
     }
 
     /// Returns the unanswered job that matches the pattern, if the inbox has one.
-    pub(crate) fn claim_job(&self, pattern: &Pattern) -> Claim {
+    pub(crate) fn pick_up_job(&self, pattern: &Pattern) -> Pickup {
         self.touch();
-        self.jobs.claim(pattern)
+        self.jobs.pick_up(pattern)
     }
 
     /// Passes on a report about a job. If its payload is refused, the job stays with the agent.
     pub(crate) fn report_job(&self, given: ReportJobArguments) -> Result<(), ToolError> {
         self.touch();
-        // Two calls with overlapping patterns may each have got a job, and both have claimed the first.
-        self.jobs.release_unclaimed();
+        // Two calls with overlapping patterns may each have got a job, and both have picked up the first.
+        self.jobs.release_abandoned();
         let content = decode_payload(given.payload, given.encoding)?;
         let (bytes, max) = (content.len(), self.session.payload_bytes_max());
         if bytes > max {

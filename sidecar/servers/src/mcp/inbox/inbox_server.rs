@@ -11,7 +11,7 @@ use super::agent_inbox::AgentInbox;
 use super::inbox_call::{InboxAction, InboxCall, InboxReply, WithData};
 use super::inboxes::Inboxes;
 use super::reader::Wanted;
-use super::taken_jobs::CLAIM_WAIT;
+use super::taken_jobs::PICKUP_WAIT;
 use crate::mcp::format::results::to_json;
 use crate::mcp::format::tool_error::ToolError;
 
@@ -58,7 +58,7 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
                     continue;
                 }
                 InboxAction::ClaimJob(pattern) => {
-                    InboxReply::new(Ok(to_json(&inbox.claim_job(&pattern))))
+                    InboxReply::new(Ok(to_json(&inbox.pick_up_job(&pattern))))
                 }
                 InboxAction::ClaimTopic(topic) => {
                     spawner.spawn(claim_topic(spawner.clone(), inbox, topic, caller));
@@ -106,7 +106,7 @@ async fn claim_topic(node: Node, inbox: Arc<AgentInbox>, topic: Topic, caller: C
     caller.answer(&InboxReply::new(outcome.map(|outcome| to_json(&outcome))));
 }
 
-/// Waits for a job, and gives it back if the other node does not claim it. That node's agent may
+/// Waits for a job, and gives it back if the other node does not pick it up. That node's agent may
 /// have gone meanwhile.
 async fn await_job(inbox: Arc<AgentInbox>, pattern: Pattern, caller: Caller<InboxCall>) {
     let wait = caller.wait.min(WAIT_MAX);
@@ -123,9 +123,9 @@ async fn await_job(inbox: Arc<AgentInbox>, pattern: Pattern, caller: Caller<Inbo
     }
     let weak_inbox = Arc::downgrade(&inbox);
     drop(inbox);
-    sleep(CLAIM_WAIT).await;
+    sleep(PICKUP_WAIT).await;
     if let Some(inbox) = weak_inbox.upgrade() {
-        inbox.jobs.release_unclaimed();
+        inbox.jobs.release_abandoned();
     }
 }
 

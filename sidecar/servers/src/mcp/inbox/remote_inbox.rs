@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::inbox_call::{InboxAction, InboxAnswer, InboxQuestion, InboxReply, WithData};
 use super::inbox_handle::InboxHandle;
 use super::reader::Wanted;
-use super::taken_jobs::Claim;
+use super::taken_jobs::Pickup;
 use crate::mcp::format::arguments::PublishArguments;
 use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::ReportJobArguments;
@@ -98,10 +98,10 @@ impl RemoteInbox<'_> {
     }
 
     /// Returns the unanswered job that matches the pattern, if the inbox has one.
-    pub(crate) async fn claim_job(&self, pattern: &Pattern) -> Result<Claim, ToolError> {
+    pub(crate) async fn pick_up_job(&self, pattern: &Pattern) -> Result<Pickup, ToolError> {
         let action = InboxAction::ClaimJob(pattern.clone());
-        let claim = self.ask_until_answered(0, action, Duration::ZERO).await?;
-        self.parse(&claim.unwrap_or_default())
+        let pickup = self.ask_until_answered(0, action, Duration::ZERO).await?;
+        self.parse(&pickup.unwrap_or_default())
     }
 
     /// Passes on a report about a job.

@@ -1,7 +1,7 @@
 //! The jobs that the agent of an inbox has taken.
 //!
 //! An agent gets a job in two steps: [`await_job`](TakenJobs::await_job) runs a worker until one job
-//! has arrived, and [`claim`](TakenJobs::claim) returns that job. So the inbox has a worker only
+//! has arrived, and [`pick_up`](TakenJobs::pick_up) returns that job. So the inbox has a worker only
 //! while its agent asks for a job, and a job whose caller has gone between the steps can go back.
 //! Every step can be repeated, because any answer may get lost.
 
@@ -47,7 +47,7 @@ struct State {
 struct HeldJob {
     job: Job,
     arrived: Instant,
-    is_claimed: bool,
+    is_picked_up: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,17 +64,17 @@ struct Asking<'a> {
     pattern: &'a Pattern,
 }
 
-/// The answer to a claim.
+/// What an agent gets when it picks up a job.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Claim {
+pub(crate) struct Pickup {
     pub(crate) job: Option<JobResult>,
-    /// Whether an earlier claim has returned the same attempt.
+    /// Whether an earlier pickup has returned the same attempt.
     pub(crate) is_repeated: bool,
     /// The jobs that were taken away from the agent since it last heard of them.
     pub(crate) stopped: Vec<(JobId, StopReason)>,
 }
 
-impl Claim {
+impl Pickup {
     /// Whether there is nothing to tell the agent.
     pub(crate) fn is_empty(&self) -> bool {
         self.job.is_none() && self.stopped.is_empty()
@@ -133,25 +133,25 @@ impl TakenJobs {
         state.held.push(HeldJob {
             job,
             arrived: Instant::now(),
-            is_claimed: false,
+            is_picked_up: false,
         });
     }
 
     /// Returns the oldest unanswered job that matches the pattern.
-    pub(crate) fn claim(&self, pattern: &Pattern) -> Claim {
+    pub(crate) fn pick_up(&self, pattern: &Pattern) -> Pickup {
         let mut state = self.state.lock();
-        let mut claim = Claim::default();
+        let mut pickup = Pickup::default();
         if let Some(held) = state.matching(pattern) {
-            claim.job = Some(JobResult::taken(&held.job));
-            claim.is_repeated = std::mem::replace(&mut held.is_claimed, true);
+            pickup.job = Some(JobResult::taken(&held.job));
+            pickup.is_repeated = std::mem::replace(&mut held.is_picked_up, true);
         }
-        claim.stopped = std::mem::take(&mut state.untold);
-        claim
+        pickup.stopped = std::mem::take(&mut state.untold);
+        pickup
     }
 
-    /// Gives back the jobs that nobody has claimed within [`CLAIM_WAIT`].
-    pub(crate) fn release_unclaimed(&self) {
-        self.release(|held| !held.is_claimed && held.arrived.elapsed() >= CLAIM_WAIT);
+    /// Gives back the jobs that nobody has picked up within [`PICKUP_WAIT`].
+    pub(crate) fn release_abandoned(&self) {
+        self.release(|held| !held.is_picked_up && held.arrived.elapsed() >= PICKUP_WAIT);
     }
 
     /// Ends the calls that wait, and gives all jobs back.
@@ -232,7 +232,7 @@ impl State {
         for held in std::mem::take(&mut self.held) {
             match held.job.stopped().now_or_never() {
                 None => self.held.push(held),
-                Some(reason) if held.is_claimed => {
+                Some(reason) if held.is_picked_up => {
                     self.remember(held.job.id(), Departure::Stopped(reason));
                     self.untold.push((held.job.id(), reason));
                 }
@@ -260,8 +260,8 @@ impl State {
     }
 }
 
-/// How long a job waits for its claim: longer than a new link between two nodes takes.
-pub(crate) const CLAIM_WAIT: Duration = Duration::from_secs(5);
+/// How long a job waits for its pickup: longer than a new link between two nodes takes.
+pub(crate) const PICKUP_WAIT: Duration = Duration::from_secs(5);
 /// The shortest wait. A new worker needs round trips to a job's owner before it gets the job.
 pub(crate) const WAIT_MIN: Duration = Duration::from_millis(500);
 const JOBS_MAX: usize = 16;

@@ -18,7 +18,7 @@ use crate::mcp::format::job_results::{
 };
 use crate::mcp::format::parsing::{build_message, check_range, parse_argument, parse_optional};
 use crate::mcp::format::tool_error::ToolError;
-use crate::mcp::inbox::taken_jobs::{Claim, WAIT_MIN};
+use crate::mcp::inbox::taken_jobs::{Pickup, WAIT_MIN};
 use crate::operations::definition::Request;
 use crate::operations::jobs::{GetJob, RequestWait};
 
@@ -103,24 +103,24 @@ impl Call<'_> {
             return self.open_for_jobs(&pattern, given.agent, given.scope);
         };
         let inbox = self.job_inbox(&handle)?;
-        let mut claim = inbox.claim_job(&pattern).await?;
+        let mut pickup = inbox.pick_up_job(&pattern).await?;
         let own_mail = self.own_mail_beside(&pattern);
-        if let Some(own_mail) = own_mail.filter(|_| claim.is_empty()) {
-            claim = inbox.claim_job(own_mail).await?;
+        if let Some(own_mail) = own_mail.filter(|_| pickup.is_empty()) {
+            pickup = inbox.pick_up_job(own_mail).await?;
         }
         // News of a stopped job does not wait, because the agent may still be working on it.
-        if claim.is_empty() {
+        if pickup.is_empty() {
             let until = Instant::now() + Duration::from_secs(given.wait_seconds).max(WAIT_MIN);
             let taking = inbox.take_either(&pattern, own_mail, until);
-            claim = match given.wait_seconds {
+            pickup = match given.wait_seconds {
                 0 => self.with_progress(taking).await??,
                 _ => self.wait_for_inbox(taking).await?,
             };
         }
         Ok(TakeJobResult {
             inbox: handle,
-            hint: self.advice(&claim),
-            job: claim.job,
+            hint: self.advice(&pickup),
+            job: pickup.job,
         })
     }
 
@@ -155,21 +155,21 @@ impl Call<'_> {
         })
     }
 
-    fn advice(&self, claim: &Claim) -> String {
-        let stopped = claim.stopped.iter().take(STOPS_TOLD_MAX);
+    fn advice(&self, pickup: &Pickup) -> String {
+        let stopped = pickup.stopped.iter().take(STOPS_TOLD_MAX);
         let stopped: String = stopped
             .map(|(id, reason)| format!("Stop working on job {id}, because {reason}. "))
             .collect();
-        if claim.job.is_none() && self.attached.is_some() {
+        if pickup.job.is_none() && self.attached.is_some() {
             return format!("{stopped}No job is waiting.");
         }
-        if claim.job.is_none() {
+        if pickup.job.is_none() {
             return format!(
                 "{stopped}No job has arrived. Call take_job again. To wait longer, set wait_seconds, \
                  up to {WAIT_SECONDS_MAX} and below the time after which your host gives up a call."
             );
         }
-        let whose = match claim.is_repeated {
+        let whose = match pickup.is_repeated {
             true => "You took this job earlier, and have not reported its end.",
             false => "This job is now yours.",
         };
@@ -226,10 +226,10 @@ fn job_wait(seconds: u64) -> Result<Option<RequestWait>, ToolError> {
 }
 
 impl FoundInbox<'_> {
-    async fn claim_job(&self, pattern: &Pattern) -> Result<Claim, ToolError> {
+    async fn pick_up_job(&self, pattern: &Pattern) -> Result<Pickup, ToolError> {
         match self {
-            Self::Here(_, inbox) => Ok(inbox.claim_job(pattern)),
-            Self::Elsewhere(inbox) => inbox.claim_job(pattern).await,
+            Self::Here(_, inbox) => Ok(inbox.pick_up_job(pattern)),
+            Self::Elsewhere(inbox) => inbox.pick_up_job(pattern).await,
         }
     }
 
@@ -240,28 +240,28 @@ impl FoundInbox<'_> {
         first: &Pattern,
         second: Option<&Pattern>,
         until: Instant,
-    ) -> Result<Claim, ToolError> {
+    ) -> Result<Pickup, ToolError> {
         let of_second = async {
             sleep(WAIT_MIN / 5).await;
             self.take_job(second?, until).await.ok()
         };
         tokio::select! {
-            claim = self.take_job(first, until) => claim,
-            Some(claim) = of_second => Ok(claim),
+            pickup = self.take_job(first, until) => pickup,
+            Some(pickup) = of_second => Ok(pickup),
         }
     }
 
-    /// Waits for a job until `until`, and claims it.
-    async fn take_job(&self, pattern: &Pattern, until: Instant) -> Result<Claim, ToolError> {
+    /// Waits for a job until `until`, and picks it up.
+    async fn take_job(&self, pattern: &Pattern, until: Instant) -> Result<Pickup, ToolError> {
         loop {
             let wait = until.saturating_duration_since(Instant::now());
             match self {
                 Self::Here(_, inbox) => inbox.await_job(pattern, wait).await?,
                 Self::Elsewhere(inbox) => inbox.await_job(pattern, wait).await?,
             }
-            let claim = self.claim_job(pattern).await?;
-            if !claim.is_empty() || Instant::now() >= until {
-                return Ok(claim);
+            let pickup = self.pick_up_job(pattern).await?;
+            if !pickup.is_empty() || Instant::now() >= until {
+                return Ok(pickup);
             }
         }
     }
