@@ -98,7 +98,7 @@ impl Router {
     }
 
     /// Like [`find`](Self::find), but tries again unless the job is unknown and was never found.
-    pub(super) async fn find_patiently(
+    pub(crate) async fn find_patiently(
         &self,
         sight: &impl Sight,
         id: JobId,

@@ -94,19 +94,29 @@ async fn writing_extends_the_deadline_and_cancelling_ends_the_output_of_a_hung_w
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_output_is_an_error_and_no_output_is_not() {
+async fn expired_output_is_reported_and_the_result_still_arrives() {
     let node = Node::start(Config::default(), None).await.unwrap();
     let agent = session(&node);
     let mut worker = work(&agent, "llm", 1);
-    for (chunk, items) in [("", &["done"][..]), ("a", &["attempt 1", "missing"])] {
+    for (chunk, result, items) in [
+        ("", Some(""), &["done"][..]),
+        ("a", Some(""), &["attempt 1", "missing", "done"]),
+        ("a", Some("b"), &["attempt 1", "attempt 1", "b", "done"]),
+        ("a", None, &["attempt 1", "cancelled"]),
+    ] {
         let id = submit(&agent, "llm", "").await;
         let job = take(&mut worker).await;
         job.write(chunk).unwrap();
-        job.done("").unwrap();
+        match result {
+            Some(result) => job.done(result).unwrap(),
+            None => _ = agent.jobs().cancel(id).await.unwrap(),
+        }
         sleep(Duration::from_secs(400)).await;
         // A new stream removes the expired ones at once.
         agent.stream(Default::default()).unwrap();
-        expect(&mut agent.jobs().follow(id), items).await;
+        let mut output = agent.jobs().follow(id);
+        expect(&mut output, items).await;
+        assert_eq!(output.is_output_missing(), !chunk.is_empty());
     }
 }
 
@@ -123,9 +133,9 @@ async fn output_is_written_with_the_right_to_work_and_read_only_by_those_who_see
     let id = submit(&admin, "llm", "").await;
     let job = take(&mut work(&worker, "llm", 1)).await;
     job.write("a").unwrap();
-    for (pattern, error) in [("llm", "denied"), ("stream.>", "unknown")] {
+    for (pattern, items) in [("llm", &["attempt 1", "a"][..]), ("stream.>", &["unknown"])] {
         let guest = open(&node, Access::new("guest", only(pattern)));
-        expect(&mut guest.jobs().follow(id), &[error]).await;
+        expect(&mut guest.jobs().follow(id), items).await;
     }
 
     let guess = format!("{}-{}-1", node.name(), node.incarnation());
@@ -148,5 +158,5 @@ async fn refused_chunk_does_not_go_unnoticed() {
     job.write("b").unwrap_err();
     job.done("").unwrap();
     assert_eq!(ended(&agent, id).await.state, JobState::Done);
-    expect(&mut agent.jobs().follow(id), &["missing"]).await;
+    expect(&mut agent.jobs().follow(id), &["missing", "done"]).await;
 }
