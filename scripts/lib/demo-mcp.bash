@@ -199,7 +199,9 @@ for follower in early late; do
 done
 since=$(now_ms)
 "$here/cluster/kill" n2 --name "$name"
+# Followers wait for a node that is down, until its hold ends or it comes back without its streams.
+"$here/cluster/start" n2 --name "$name"
 for follower in early late; do
     wait_for "the $follower follower learns of the end" said "$follower" '"state":"aborted"' 1
 done
-told "the tool's node is killed, and both followers learn of it" "$took"
+told "the tool's node crashes and restarts, and both followers learn of it" "$took"

@@ -110,6 +110,11 @@ async function markup(page) {
   await stream.finish();
   await shows(page, "#stream-state", "complete · 2 chunks");
   assert.equal(await page.locator("#stream-text").textContent(), `${text}\n the end`);
+  const named = (await agent.request("$TIDINGS.stream.open.chat.7", "", { timeout: 30_000 })).json();
+  agent.publish(named.push, "by\r\nname");
+  await shows(page, "#stream-count", "1 open in the cluster, 1 listed");
+  await page.goto(cluster.url(1, "/#streams/chat.7"));
+  await shows(page, "#stream-text", /^by\s+name$/);
   await search(page, text);
   await shows(page, "#stream-list", text);
   await isHarmless();

@@ -6,7 +6,8 @@
 //! `docs/reference/rights.md` is generated from the table.
 
 use crate::core::access::rights::Right::{
-    self, Describe, Operate, Publish, Submitter, Subscribe, ViewEverything, ViewScope, Work,
+    self, Describe, Operate, Publish, Submitter, Subscribe, ViewEverything, ViewMembers, ViewScope,
+    Work,
 };
 
 /// A row of the table of operations. In its subjects and routes, a name in braces is a placeholder.
@@ -45,9 +46,13 @@ impl Operation {
         SEE_JOB,
         WITHDRAW_JOB,
         RETRY_JOB,
+        WRITE_NAMED_STREAM,
+        READ_NAMED_STREAM,
+        STOP_STREAM,
         WRITE_STREAM,
         READ_STREAM,
         SEE_CLUSTER,
+        SEE_MEMBERS,
         DESCRIBE,
         MONITOR,
         WATCH_DRAIN,
@@ -136,9 +141,13 @@ const CONTINUE: Operation = Operation {
         "$TIDINGS.credit.{number}",
         "$TIDINGS.job.attempt.{number}",
         "$TIDINGS.job.stops",
+        "$TIDINGS.stream.push.named.{stream}.{topic}",
+        "$TIDINGS.stream.finish.named.{stream}.{topic}",
+        "$TIDINGS.stream.fail.named.{stream}.{topic}",
         "$TIDINGS.info",
         "$TIDINGS.refusals",
         "$TIDINGS.senders",
+        "$TIDINGS.token",
     ],
     http: &[
         "POST /v1/attempts/{token}/{report}",
@@ -146,7 +155,10 @@ const CONTINUE: Operation = Operation {
         "/mcp",
     ],
     mcp: &["receive", "unsubscribe", "report_job", "release"],
-    ..Operation::new("Use one's own connection, inbox, claim or taken job", &[])
+    ..Operation::new(
+        "Use one's own connection, inbox, claim, named stream or taken job",
+        &[],
+    )
 };
 
 const MANAGE_SUBSCRIPTIONS: Operation = Operation {
@@ -199,7 +211,11 @@ pub(crate) const SEE_JOB: Operation = Operation {
         "$TIDINGS.job.stream.{job}",
         "$TIDINGS.job.list",
     ],
-    http: &["GET /v1/jobs", "GET /v1/jobs/{job}"],
+    http: &[
+        "GET /v1/jobs",
+        "GET /v1/jobs/{job}",
+        "GET /v1/jobs/{job}/output",
+    ],
     mcp: &["get_job", "list_jobs"],
     ..Operation::new("See a job", &[&[Subscribe, Work, Submitter]])
 };
@@ -238,6 +254,28 @@ pub(crate) const RETRY_JOB: Operation = Operation {
     ..Operation::new("Retry a job", &[&[Subscribe, Work, Submitter], &[Publish]])
 };
 
+const WRITE_NAMED_STREAM: Operation = Operation {
+    nats: &["$TIDINGS.stream.open.{topic}"],
+    http: &["POST /v1/topics/{topic}/stream"],
+    ..Operation::new("Write a named stream", &[&[Publish], &[Work]])
+};
+
+const READ_NAMED_STREAM: Operation = Operation {
+    nats: &[
+        "$TIDINGS.stream.find.{topic}",
+        "$TIDINGS.stream.named.{stream}.{topic}",
+    ],
+    http: &["GET /v1/topics/{topic}/stream"],
+    mcp: &["tidings://named-streams/{topic}"],
+    ..Operation::new("Find or read a named stream", &[&[Subscribe]])
+};
+
+const STOP_STREAM: Operation = Operation {
+    nats: &["$TIDINGS.stream.stop.{topic}"],
+    http: &["POST /v1/topics/{topic}/stream/stop"],
+    ..Operation::new("Stop a named stream", &[&[Subscribe], &[Publish]])
+};
+
 const WRITE_STREAM: Operation = Operation {
     nats: &[
         "$TIDINGS.stream.open",
@@ -264,8 +302,6 @@ const SEE_CLUSTER: Operation = Operation {
         "$TIDINGS.agents",
         "$TIDINGS.topics",
         "$TIDINGS.claims",
-        "$TIDINGS.members.{topic}",
-        "$TIDINGS.watch.{topic}",
     ],
     needs_subject: true,
     http: &[
@@ -274,25 +310,26 @@ const SEE_CLUSTER: Operation = Operation {
         "GET /v1/topics",
         "GET /v1/claims",
         "GET /v1/topics/{topic}",
-        "GET /v1/topics/{topic}/members",
         "GET /v1/topics/{topic}/explain",
-        "GET /v1/watch",
         "GET /v1/overview",
     ],
     mcp: &[
         "nodes",
         "agents",
         "topics",
-        "members",
         "claims",
         "tidings://nodes",
         "tidings://topics",
-        "tidings://topics/{topic}/members",
     ],
-    ..Operation::new(
-        "See nodes, agents, topics, members and claims",
-        &[&[ViewScope]],
-    )
+    ..Operation::new("See nodes, agents, topics and claims", &[&[ViewScope]])
+};
+
+const SEE_MEMBERS: Operation = Operation {
+    nats: &["$TIDINGS.members.{topic}", "$TIDINGS.watch.{topic}"],
+    needs_subject: true,
+    http: &["GET /v1/topics/{topic}/members", "GET /v1/watch"],
+    mcp: &["members", "tidings://topics/{topic}/members"],
+    ..Operation::new("See and watch members", &[&[ViewScope, ViewMembers]])
 };
 
 const DESCRIBE: Operation = Operation {

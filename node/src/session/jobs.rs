@@ -289,7 +289,7 @@ impl Jobs {
     }
 
     /// Runs a query, and discards its answer if the session has ended meanwhile.
-    async fn while_open<T>(
+    pub(super) async fn while_open<T>(
         &self,
         query: impl Future<Output = Result<T, JobError>>,
     ) -> Result<T, JobError> {
@@ -304,7 +304,7 @@ impl Jobs {
 }
 
 impl SessionState {
-    fn router(&self) -> &Arc<Router> {
+    pub(super) fn router(&self) -> &Arc<Router> {
         &self.node.features.jobs
     }
 

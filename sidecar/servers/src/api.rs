@@ -24,7 +24,7 @@ pub use checkup::{
     RenewalAnswer,
 };
 pub use claims::{ClaimEnd, ClaimNotice};
-pub use drain::{DrainAnswer, DrainJobs, DrainProgress};
+pub use drain::{DrainAnswer, DrainJobs, DrainProgress, DrainStreams};
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };

@@ -7,6 +7,7 @@
 pub(crate) mod assured_options;
 pub(crate) mod audience;
 pub(crate) mod caller;
+pub(crate) mod characters;
 pub(crate) mod job_options;
 pub(crate) mod job_receipt;
 pub(crate) mod job_times;
@@ -16,6 +17,8 @@ pub(crate) mod long_requests;
 pub(crate) mod mailbox_bounds;
 pub(crate) mod publishers;
 pub(crate) mod route;
+pub(crate) mod stream_drain;
 pub(crate) mod stream_options;
+pub(crate) mod stream_uri;
 pub(crate) mod watch_feed;
 pub(crate) mod web_origin;

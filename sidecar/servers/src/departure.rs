@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use tidings::Node;
 use tokio::time::{sleep, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::api::DrainJobs;
 use crate::gateway::Clients;
@@ -27,24 +28,40 @@ pub(crate) async fn drain(node: &Node, clients: &Clients) {
             node.hand_over(KEPT_HAND_OVER_MAX),
             node.hand_over_jobs(period),
         );
+    }
+    .shared();
+    let streams = async {
+        // Clients and workers can begin new streams until the other steps are over.
+        let finished = steps.clone().then(|()| clients.streams().finished(node));
+        tokio::select! {
+            biased;
+            // This must come first, because the streams of a closed client can no longer be counted.
+            () = sleep(period) => clients.streams().give_up(node),
+            () = finished => {}
+        }
+        steps.await;
     };
-    with_progress(node, steps).await;
+    with_progress(node, clients, streams).await;
 }
 
 /// See [`Sidecar::shut_down`](crate::Sidecar::shut_down).
-pub(crate) async fn shut_down(node: &Node) -> DrainJobs {
+pub(crate) async fn shut_down(node: &Node, clients: &Clients) -> DrainJobs {
     node.drain_workers();
     let claims = timeout(CLAIM_RELEASE_MAX, node.drain_claims());
     let _ = tokio::join!(
         claims,
-        with_progress(node, node.hand_over_jobs(JOB_HAND_OVER_MAX))
+        with_progress(node, clients, node.hand_over_jobs(JOB_HAND_OVER_MAX))
     );
+    clients.streams().give_up(node);
+    if let Some(warning) = clients.streams().cut().warning() {
+        warn!("{warning}");
+    }
     node.leave().await;
     DrainJobs::of(node)
 }
 
-/// Logs the jobs that the node waits for, until the work is done.
-async fn with_progress(node: &Node, work: impl Future) {
+/// Logs the jobs and streams that the node waits for, until the work is done.
+async fn with_progress(node: &Node, clients: &Clients, work: impl Future) {
     let logging = async {
         sleep(FIRST_LOG_DELAY).await;
         loop {
@@ -53,6 +70,11 @@ async fn with_progress(node: &Node, work: impl Future) {
             } = DrainJobs::of(node);
             if pending > 0 || running > 0 {
                 info!(pending, running, "handing over jobs");
+            }
+            if clients.is_draining()
+                && let Some(streams) = clients.streams().unfinished(node).summary()
+            {
+                info!("draining: {streams}");
             }
             sleep(LOG_INTERVAL).await;
         }

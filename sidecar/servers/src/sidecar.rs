@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use crate::api::DrainJobs;
-use crate::auth::{Identities, IdentitiesError};
+use crate::auth::{Identities, IdentitiesError, TokenKeys};
 use crate::gateway::{self, Clients, Gateway, GatewayConfig, TlsError, UnixSocketListener};
 use crate::http::HttpConfig;
 use crate::listeners::PortTaken;
@@ -69,8 +69,22 @@ impl Sidecar {
         options: LinkOptions,
         identity: Option<Identity>,
     ) -> Result<Self, SidecarError> {
+        Self::start_with_keys(config, options, TokenKeys::default(), identity).await
+    }
+
+    /// Like [`start_with`](Self::start_with), with the node's own keys for signed tokens.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub async fn start_with_keys(
+        config: Config,
+        options: LinkOptions,
+        keys: TokenKeys,
+        identity: Option<Identity>,
+    ) -> Result<Self, SidecarError> {
         config.check(identity.as_ref())?;
-        let identities = Identities::new(&config.access)?;
+        let identities = Identities::default();
+        identities.replace_with_keys(&config.access, keys)?;
         let listeners = BoundListeners::bind(&config).await?;
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
@@ -136,7 +150,7 @@ impl Sidecar {
 
     /// Moves clients, kept messages and jobs to other nodes. Workers get no new jobs, and have
     /// `gateway.lame_duck_grace` plus `gateway.lame_duck_duration` to finish those that they have.
-    /// Call [`shut_down`](Self::shut_down) afterwards.
+    /// Writers and readers of streams have the same time. Call [`shut_down`](Self::shut_down) afterwards.
     pub async fn drain(&self) {
         departure::drain(&self.node, &self.clients).await;
     }
@@ -144,7 +158,7 @@ impl Sidecar {
     /// Hands the node's jobs over for up to 20 s, and then [leaves](Node::leave). The result says
     /// whether jobs [remain](DrainJobs::problem).
     pub async fn shut_down(&self) -> DrainJobs {
-        departure::shut_down(&self.node).await
+        departure::shut_down(&self.node, &self.clients).await
     }
 
     /// The node.

@@ -11,6 +11,7 @@ pub(crate) mod http;
 pub(crate) mod mcp;
 pub(crate) mod nats;
 mod protocol;
+pub(crate) mod requests;
 pub(crate) mod retry;
 pub(crate) mod selected;
 mod servers;

@@ -406,7 +406,7 @@ async fn topic_description_is_set_and_shown() {
 }
 
 /// Reads from a connection until this text arrives. Returns everything that was read.
-async fn read_until(stream: &mut TcpStream, text: &str) -> String {
+pub(crate) async fn read_until(stream: &mut TcpStream, text: &str) -> String {
     let mut read = Vec::new();
     let reading = async {
         while !String::from_utf8_lossy(&read).contains(text) {

@@ -15,11 +15,13 @@ mod http_claims;
 mod http_jobs;
 mod http_long_waits;
 mod http_publish_watch;
+mod http_streams;
 mod mcp;
 mod metrics;
 mod monitoring;
 mod operations;
 mod test_gateway;
+mod tokens;
 mod transports;
 
 use std::time::Duration;

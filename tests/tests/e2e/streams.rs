@@ -2,7 +2,9 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
-use tidings_tests::{Cluster, Node, RawMcp, in_time, previous_binary};
+use tidings_tests::{
+    Cluster, Node, Program, RawMcp, in_time, previous_binary, tidings, wait_until,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -100,7 +102,7 @@ async fn read(client: &async_nats::Client, id: &str) -> Result<(String, Value)> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_are_told_that_the_node_of_a_stream_was_killed() -> Result<()> {
-    let cluster = Cluster::up(3)?;
+    let cluster = Cluster::with_config(3, "links.hold = \"1s\"")?;
     let [n1, n2, n3] = [1, 2, 3].map(|number| cluster.node(number));
     let (n1, n2, n3) = (n1?, n2?, n3?);
     let mut writer = StreamWriter::begin(&n3, "it is ").await?;
@@ -141,6 +143,51 @@ async fn followers_are_told_that_the_node_of_a_stream_was_killed() -> Result<()>
         RawMcp::ask(&n1, json!("read"), "resources/read", json!({ "uri": uri })).await?;
     let response = reading.read_until("state").await?;
     ensure!(response.contains("aborted"), "{response}");
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_get_a_whole_stream_through_an_outage_and_a_drain() -> Result<()> {
+    let config = "links.hold = '10m'\ngateway.lame_duck_duration = '10m'";
+    let cluster = Cluster::with_config(2, config)?;
+    let near = cluster.node(1)?;
+    let far = cluster.node(2)?;
+    let mut writer = StreamWriter::begin(&far, "it ").await?;
+    let mut page = StreamReader::of(&near, &writer.id).await?;
+    let mut command = Program::start(tidings([
+        "stream",
+        "follow",
+        &writer.id,
+        "--server",
+        &near.client,
+    ]))?;
+    page.until("data: it ").await?;
+    command.wait_for_output("it ").await?;
+
+    cluster.partition(&["n1"])?;
+    writer.push("is ").await?;
+    cluster.wait_agreed(&[1]).await?;
+    let mut reloaded = StreamReader::of(&near, &writer.id).await?;
+    cluster.heal()?;
+    page.until("data: is ").await?;
+    reloaded.until("data: is ").await?;
+    command.wait_for_output("is ").await?;
+
+    far.drain()?;
+    let is_waiting = async || {
+        cluster
+            .log("n2")
+            .is_ok_and(|log| log.contains("draining: open streams: 1"))
+    };
+    wait_until("the drain waits for the stream", is_waiting).await;
+    writer.push("sunny").await?;
+    writer.finish().await?;
+    wait_until("the node has left", async || !far.runs()).await;
+    for mut reader in [page, reloaded] {
+        reader.until(r#"{"offset":3,"state":"complete"}"#).await?;
+        ensure!(!reader.text.contains("error"), "{}", reader.text);
+    }
+    assert_eq!(command.finish()?, "it is sunny");
     cluster.down()
 }
 

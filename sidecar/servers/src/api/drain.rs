@@ -13,7 +13,7 @@ pub struct DrainAnswer {
     pub clients: usize,
 }
 
-/// The progress of draining, including that of jobs.
+/// The progress of draining, including that of jobs and streams.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 #[schemars(rename = "Drain")]
@@ -23,7 +23,10 @@ pub struct DrainProgress {
     pub drain: DrainAnswer,
     /// Its jobs. Every node since release 0.4 reports them.
     pub jobs: Option<DrainJobs>,
-    /// Whether the figures of the jobs are final, as they are in the last event of a drain.
+    /// The streams that it waits for, or in the last event those that it has cut. Nodes of release 0.4 omit them.
+    #[serde(default)]
+    pub streams: DrainStreams,
+    /// Whether the figures are final, as they are in the last event of a drain.
     #[serde(default)]
     pub ended: bool,
 }
@@ -43,6 +46,41 @@ pub struct DrainJobs {
     pub remaining_finished: u64,
     /// Whether the node keeps its jobs in a data directory.
     pub on_disk: bool,
+}
+
+/// The unfinished streams of a node that drains or shuts down.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[schemars(inline)]
+pub struct DrainStreams {
+    /// The streams that are being written, including the output of jobs.
+    pub writing: usize,
+    /// The finished streams that wait for their reader.
+    pub unread: usize,
+    /// The readers on this node, or of its streams, that have not reached the end.
+    pub readers: usize,
+}
+
+impl DrainStreams {
+    /// Returns the figures in words, or `None` if all are 0.
+    pub fn summary(&self) -> Option<String> {
+        let Self {
+            writing,
+            unread,
+            readers,
+        } = self;
+        (*self != Self::default()).then(|| {
+            format!("open streams: {writing}, unread streams: {unread}, stream readers: {readers}")
+        })
+    }
+
+    /// Says what a node that has ended had to cut, and how to avoid that. `None` if it has cut nothing.
+    pub fn warning(&self) -> Option<String> {
+        Some(format!(
+            "the node has cut streams ({}); only a drain waits for them, within gateway.lame_duck_duration",
+            self.summary()?
+        ))
+    }
 }
 
 impl DrainJobs {

@@ -51,7 +51,7 @@ pub(crate) struct RouteResponse {
 pub(crate) struct ErrorBody {
     /// The problem, described for people.
     pub(crate) error: String,
-    /// For most refusals that concern jobs or claims: the kind of problem.
+    /// For most refusals that concern jobs, claims or streams: the kind of problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = CODES))]
     pub(crate) code: Option<&'static str>,
@@ -73,6 +73,10 @@ const CODES: &[&str] = &[
     "ended",
     "draining",
     "too_few_nodes",
+    "taken",
+    "superseded",
+    "expired",
+    "written",
 ];
 
 impl Route {

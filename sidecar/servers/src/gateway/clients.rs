@@ -21,6 +21,7 @@ use super::config::GatewayConfig;
 use super::protocol::info::{Announcement, Info};
 use super::transport::close_reason::CloseReason;
 use crate::api::Owner;
+use crate::common::stream_drain::StreamDrain;
 use connection_record::{ConnectionRecord, ConnectionSnapshot, Counts};
 
 /// The clients of a gateway: their connections, their traffic,
@@ -54,6 +55,7 @@ pub(super) struct Inner {
     /// Cancelled when somebody asks the node to drain.
     pub(super) drain_asked: CancellationToken,
     pub(super) drained: OnceCell<()>,
+    streams: StreamDrain,
 }
 
 /// The connected clients, and what is remembered of others.
@@ -91,6 +93,7 @@ impl Clients {
             closing: node.leaving().child_token(),
             drain_asked: CancellationToken::new(),
             drained: OnceCell::new(),
+            streams: StreamDrain::default(),
             node: node.clone(),
         };
         Self {
@@ -187,7 +190,7 @@ impl Clients {
 
     /// Removes a client and remembers why it left.
     pub(super) fn leave(&self, record: &ConnectionRecord, reason: &CloseReason) {
-        record.set_has_jobs(false);
+        record.set_busy(false);
         let snapshot = ConnectionSnapshot {
             stopped: Some(self.inner.node.unix_time()),
             reason: Some(reason.name()),

@@ -188,7 +188,7 @@ impl Connection {
     async fn serve(&mut self) -> CloseReason {
         loop {
             if let Err(reason) = self.step().await {
-                return reason;
+                return self.client.token_error().map_or(reason, Into::into);
             }
         }
     }
@@ -211,6 +211,9 @@ impl Connection {
                 self.framed.stream.write_some(&mut self.client.out)?;
             }
             if self.work.is_spent() {
+                if !is_input_used_up {
+                    self.client.extend_claims();
+                }
                 return Ok(());
             }
             let is_stuck = !(self.may_take_operations() || self.may_take_deliveries());
@@ -227,7 +230,10 @@ impl Connection {
         let (subscriptions, out_bytes) = (self.client.subscriptions.len(), self.client.out.len());
         self.registration.update(subscriptions, out_bytes, now);
         let jobs = &self.client.jobs;
-        self.registration.record.set_has_jobs(jobs.has_attempts());
+        let record = &self.registration.record;
+        // The last chunks of a stream may still be in the output.
+        let is_sending = record.is_busy() && out_bytes > 0;
+        record.set_busy(jobs.has_attempts() || self.client.streams.is_busy() || is_sending);
         if self.client.must_wait() && self.may_take_deliveries() {
             self.client.claims.hold_back();
         }
@@ -293,7 +299,7 @@ impl Connection {
             events = jobs.next(session, may_take_deliveries) => {
                 let record = &self.registration.record;
                 self.client.deliver_job_events(events, |bytes| record.count_out(bytes));
-                record.set_has_jobs(self.client.jobs.has_attempts());
+                record.set_busy(record.is_busy() || self.client.jobs.has_attempts());
             }
             events = streams.next(), if may_take_deliveries => {
                 let record = &self.registration.record;

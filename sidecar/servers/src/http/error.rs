@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use tidings::access::Denied;
 use tidings::errors::BroadcastError;
 use tidings::jobs::JobError;
+use tidings::streams::{FollowError, StreamError};
 
 use crate::common::long_answers::LongAnswerError;
 use crate::common::long_requests::TooManyLongRequests;
@@ -20,7 +21,7 @@ pub(super) struct Error {
     status: StatusCode,
     problem: String,
     retry_after: Option<Duration>,
-    /// The kind of a refusal that concerns jobs or claims.
+    /// The kind of a refusal that concerns jobs, claims or streams.
     code: Option<&'static str>,
 }
 
@@ -56,6 +57,18 @@ impl Error {
     /// Creates an error for a request that the node has no room for now.
     pub(super) fn unavailable(problem: impl ToString) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, problem)
+    }
+
+    /// Whether the same request may succeed later, or on another node.
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+    }
+
+    pub(super) fn body(&self) -> ErrorBody {
+        ErrorBody {
+            error: self.problem.clone(),
+            code: self.code,
+        }
     }
 }
 
@@ -94,6 +107,31 @@ impl From<JobError> for Error {
     }
 }
 
+impl From<StreamError> for Error {
+    fn from(error: StreamError) -> Self {
+        let status = match error.code() {
+            "invalid" => StatusCode::BAD_REQUEST,
+            "denied" => StatusCode::FORBIDDEN,
+            "taken" | "superseded" | "written" => StatusCode::CONFLICT,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, &error).with_code(error.code())
+    }
+}
+
+impl From<FollowError> for Error {
+    fn from(error: FollowError) -> Self {
+        let status = match (&error, error.code()) {
+            (FollowError::NotUnderstood { .. }, _) => StatusCode::NOT_IMPLEMENTED,
+            (_, "invalid") => StatusCode::BAD_REQUEST,
+            (_, "denied") => StatusCode::FORBIDDEN,
+            (_, "unknown") => StatusCode::NOT_FOUND,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, &error).with_code(error.code())
+    }
+}
+
 impl From<PublisherError> for Error {
     fn from(error: PublisherError) -> Self {
         Self::unavailable(error)
@@ -122,13 +160,13 @@ impl From<OperationError> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let body = ErrorBody {
-            error: self.problem,
-            code: self.code,
-        };
-        let mut response = (self.status, Json(body)).into_response();
+        let mut response = (self.status, Json(self.body())).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
-            let schemes = HeaderValue::from_static(SCHEMES);
+            let schemes = HeaderValue::from_static(match self.code {
+                // With `Basic`, a browser would ask the user of a page for a password.
+                Some(TOKEN_REFUSED) => "Bearer realm=\"tidings\", error=\"invalid_token\"",
+                _ => SCHEMES,
+            });
             response.headers_mut().insert(WWW_AUTHENTICATE, schemes);
         }
         if let Some(time) = self.retry_after {
@@ -139,5 +177,7 @@ impl IntoResponse for Error {
     }
 }
 
+/// The code of an error that concerns a signed token.
+pub(super) const TOKEN_REFUSED: &str = "invalid_token";
 /// The authentication schemes for callers.
 const SCHEMES: &str = "Basic realm=\"tidings\", charset=\"UTF-8\", Bearer realm=\"tidings\"";

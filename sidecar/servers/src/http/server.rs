@@ -4,13 +4,14 @@ use std::error::Error as _;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
 use axum::http::{Method, Request, Response, StatusCode};
 use axum::response::IntoResponse;
+use futures::FutureExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -21,11 +22,14 @@ use tidings::Node;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{debug, info};
 
 use super::browsers;
 use super::host_policy::HostPolicy;
 use super::stall_timeout::StallTimeout;
+use super::tokens::RequestToken;
+use crate::common::stream_drain::StreamDrain;
 use crate::listeners::acceptor::Acceptor;
 
 /// Serves the routes of `app` on all connections until the node stops.
@@ -36,6 +40,7 @@ use crate::listeners::acceptor::Acceptor;
 /// long](LongLivedResponse) counts as being answered until its end.
 pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_policy: HostPolicy) {
     let server = Arc::new(Server {
+        node: node.clone(),
         app,
         host_policy,
         connections: Mutex::default(),
@@ -71,6 +76,7 @@ pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_po
 }
 
 struct Server {
+    node: Node,
     app: Router,
     host_policy: HostPolicy,
     /// The open connections, oldest first.
@@ -87,6 +93,7 @@ pub(super) struct Connection {
     is_closed_by_caller: AtomicBool,
     /// Notified when another connection needs the slot.
     end: Notify,
+    delays_drain: OnceLock<TaskTrackerToken>,
 }
 
 /// Marks an answer that has no end of its own. Its connection may exceed `AGE_MAX`.
@@ -111,6 +118,11 @@ impl Connection {
     pub(super) fn keep_open(self: Arc<Self>) -> ConnectionGuard {
         self.is_long_lived.store(true, Relaxed);
         ConnectionGuard(self)
+    }
+
+    /// Makes a drain wait until the socket has taken the whole answer, which must close the connection.
+    pub(super) fn delay_drain(&self, streams: &StreamDrain) {
+        self.delays_drain.get_or_init(|| streams.track_connection());
     }
 
     /// Whether the caller has ended the connection. This is known before an unfinished answer is dropped.
@@ -148,13 +160,17 @@ impl Server {
             }
             let reader = self.host_policy.reader(&request);
             let wants_events = browsers::wants_events(&request);
+            let token = RequestToken::attach(&mut request);
             let extensions = request.extensions_mut();
             extensions.insert(Arc::clone(connection));
             extensions.insert(remote);
             connection.is_answering.store(true, Relaxed);
-            let Ok(mut answer) = match reader.is_some() && request.method() == Method::OPTIONS {
-                true => Ok(browsers::preflight()),
-                false => app.call(request).await,
+            let mut answer = match reader.is_some() && request.method() == Method::OPTIONS {
+                true => browsers::preflight(request.headers(), self.host_policy.admits_users()),
+                false => {
+                    let answering = app.call(request).map(|Ok(answer)| answer);
+                    token.limit(&self.node, answering).await
+                }
             };
             if wants_events && answer.status() == StatusCode::SERVICE_UNAVAILABLE {
                 answer = browsers::try_later();

@@ -7,6 +7,9 @@ mod followed;
 pub(super) mod resource_listener;
 mod stream_page;
 
+use std::str::FromStr;
+use std::time::Duration;
+
 use percent_encoding::percent_decode_str;
 use rmcp::ErrorData;
 use rmcp::model::{ErrorCode, Resource, ResourceContents, ResourceTemplate};
@@ -41,6 +44,8 @@ pub(super) enum ResourceUri {
     Members(Pattern),
     /// The chunks of a stream after this many.
     Stream(StreamId, u64),
+    /// The beginning of the newest stream with this name.
+    NamedStream(Topic),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -70,17 +75,13 @@ impl ResourceUri {
             None if path == "topics" => Self::Topics,
             Some(("streams", stream)) => {
                 let (id, from) = stream.split_once("?from=").unwrap_or((stream, "0"));
-                Self::Stream(id.parse().ok()?, from.parse().ok()?)
+                Self::Stream(unescape(id)?, from.parse().ok()?)
             }
-            Some(("topics", path)) => {
-                let members = path.strip_suffix("/members");
-                let name = percent_decode_str(members.unwrap_or(path));
-                let name = name.decode_utf8().ok()?;
-                match members {
-                    Some(_) => Self::Members(name.parse().ok()?),
-                    None => Self::LastMessage(name.parse().ok()?),
-                }
-            }
+            Some(("named-streams", name)) => Self::NamedStream(unescape(name)?),
+            Some(("topics", path)) => match path.strip_suffix("/members") {
+                Some(pattern) => Self::Members(unescape(pattern)?),
+                None => Self::LastMessage(unescape(path)?),
+            },
             _ => return None,
         })
     }
@@ -110,6 +111,13 @@ impl ResourceUri {
                 let _place = shared.long_requests.acquire(&caller.access)?;
                 let (session, _) = caller.open_session(scope)?;
                 Ok(stream_page::read(session.follow(&id, from)?, uri).await?)
+            }
+            Self::NamedStream(name) => {
+                let scope = caller.publish_scope(None)?;
+                let _place = shared.long_requests.acquire(&caller.access)?;
+                let (session, _) = caller.open_session(scope)?;
+                let found = session.find_stream(&name, None, Duration::ZERO).await?;
+                Ok(stream_page::read(session.follow(&found.id, 0)?, uri).await?)
             }
             Self::Nodes => {
                 let nodes = ListNodes {}.run(&shared.for_operation(caller)).await?;
@@ -147,7 +155,7 @@ impl ResourceUri {
             Self::Nodes => Some(WatchFilter::Nodes),
             Self::Topics => Some(WatchFilter::Scope(scope.clone())),
             Self::Members(pattern) => Some(WatchFilter::Topic(scope.clone(), pattern.clone())),
-            Self::LastMessage(_) | Self::Stream(..) => None,
+            Self::LastMessage(_) | Self::Stream(..) | Self::NamedStream(_) => None,
         }
     }
 
@@ -165,6 +173,10 @@ impl ResourceUri {
             _ => false,
         }
     }
+}
+
+fn unescape<T: FromStr>(text: &str) -> Option<T> {
+    percent_decode_str(text).decode_utf8().ok()?.parse().ok()
 }
 
 impl From<InboxError> for ReadError {
@@ -200,7 +212,8 @@ impl ReadError {
         let data = uri.map(|uri| serde_json::json!({ "uri": uri }));
         let problem = self.to_string();
         match self {
-            Self::Unknown | Self::Follow(FollowError::NoSuchStream { .. }) => {
+            Self::Unknown
+            | Self::Follow(FollowError::NoSuchStream { .. } | FollowError::NoSuchName { .. }) => {
                 ErrorData::resource_not_found(problem, data)
             }
             Self::Denied(_) => ErrorData::new(ErrorCode::INVALID_REQUEST, problem, data),
@@ -235,11 +248,16 @@ pub(super) fn templates() -> Vec<ResourceTemplate> {
     let stream = ResourceTemplate::new("tidings://streams/{id}{?from}", "stream")
         .with_title("The content of a stream so far")
         .with_description(
-            "The output of a tool while it is being written: up to 64 KiB, without the first `from` chunks. A second content \
+            "The output of a tool while it is being written: about 64 KiB, without the first `from` chunks. A second content \
              in JSON has `next`, the `from` of the next read, and `state`: more (read on), open (no more yet), complete, \
              failed or aborted.",
         );
-    vec![last, members, stream]
+    let named = ResourceTemplate::new("tidings://named-streams/{name}", "named stream")
+        .with_title("The newest stream with a name")
+        .with_description(
+            "Like a stream. To read on or to listen, use the URI of the second content.",
+        );
+    vec![last, members, stream, named]
 }
 
 /// The maximum number of topics or members in a resource. The tools can list the rest.

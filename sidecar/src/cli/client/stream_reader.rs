@@ -1,104 +1,72 @@
-//! Reads a stream page by page, as the node pushes it.
+//! Prints a stream page by page, as the node pushes it.
 
-use anyhow::{Context, bail};
-use bytes::Bytes;
+use anyhow::Context;
 use memchr::memchr;
 use serde::Deserialize;
 use serde_json::json;
-use tidings::streams::StreamId;
-use tidings::{Message, Topic};
+use tidings::Message;
+use tidings::streams::{StreamEnd, StreamId};
 
-use crate::cli::client::connection::Client;
+use crate::cli::client::requests::Requests;
+use crate::cli::output;
 
-/// Reads one stream, over a connection that receives nothing else.
+/// How much of a stream has been printed.
+#[derive(Default)]
 pub(crate) struct StreamReader {
-    subject: Topic,
-    inbox: Topic,
-    is_following: bool,
-}
-
-/// Some consecutive chunks of a stream.
-pub(crate) struct Page {
-    pub(crate) from: u64,
-    pub(crate) next: u64,
-    pub(crate) content: Bytes,
-    pub(crate) end: Option<String>,
-    pub(crate) reason: Option<String>,
-    /// The subject on which the node expects credit for this page.
-    credit: Option<Topic>,
+    /// The offset of the next chunk.
+    pub(crate) offset: u64,
+    /// The number of chunks that were no longer stored.
+    pub(crate) missed: u64,
+    /// Whether the writer waits for its fastest reader. The node says so only after a gap.
+    pub(crate) writer_waits: bool,
 }
 
 /// The first line of a pushed message.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[derive(Deserialize)]
 struct Head {
     from: u64,
     sizes: Vec<usize>,
     end: Option<String>,
-    reason: Option<String>,
-    error: Option<String>,
-    code: String,
+    #[serde(default)]
+    reason: String,
+    #[serde(default)]
+    writer_waits: bool,
 }
 
 impl StreamReader {
-    pub(crate) fn new(id: &StreamId, inbox: Topic) -> anyhow::Result<Self> {
+    /// Prints the stream up to its end. After an error, another call continues at the same place.
+    pub(crate) async fn print_rest(
+        &mut self,
+        node: &mut Requests,
+        id: &StreamId,
+    ) -> anyhow::Result<StreamEnd> {
         let subject = format!("$TIDINGS.stream.{id}").parse()?;
-        Ok(Self {
-            subject,
-            inbox,
-            is_following: false,
-        })
-    }
-
-    /// Waits for the next page. `from` is the offset after the previous one.
-    pub(crate) async fn next(&mut self, client: &mut Client, from: u64) -> anyhow::Result<Page> {
+        let query = json!({ "from": self.offset, "push": true });
+        node.send(Message::new(subject, query.to_string())).await?;
         loop {
-            if !std::mem::replace(&mut self.is_following, true) {
-                let query = json!({ "from": from, "push": true });
-                let mut request = Message::new(self.subject.clone(), query.to_string());
-                request.reply_to = Some(self.inbox.clone());
-                client.publish(&request).await?;
-                client.send().await?;
+            let page = node.next_answer().await?;
+            let head = self.print(&page.payload)?;
+            if let Some(credit) = page.reply_to {
+                node.client.publish(&Message::new(credit, "")).await?;
+                // The remaining pages may have arrived before the connection broke. If not, reading fails.
+                let _ = node.client.send().await;
             }
-            match Page::parse(&client.next().await?)? {
-                Some(page) => return Ok(page),
-                None => self.is_following = false,
+            match head.end.as_deref() {
+                None => {}
+                Some("complete") => return Ok(StreamEnd::Complete),
+                Some("failed") => return Ok(StreamEnd::Failed(head.reason.into())),
+                Some(_) => return Ok(StreamEnd::Aborted),
             }
         }
     }
-}
 
-impl Page {
-    fn new(head: Head, content: Bytes, credit: Option<Topic>) -> Self {
-        Self {
-            from: head.from,
-            next: head.from.saturating_add(head.sizes.len() as u64),
-            content,
-            end: head.end,
-            reason: head.reason,
-            credit,
-        }
-    }
-
-    /// Parses a pushed message. Returns none if the stream's node is unreachable for now, so that the
-    /// caller has to follow the stream again.
-    pub(crate) fn parse(message: &Message) -> anyhow::Result<Option<Self>> {
-        let mut content = message.payload.clone();
-        let line = content.split_to(memchr(b'\n', &content).map_or(content.len(), |end| end + 1));
-        let head: Head = serde_json::from_slice(&line).context("cannot parse the node's answer")?;
-        match head.error {
-            Some(_) if head.code == "unreachable" => Ok(None),
-            Some(error) => bail!(error),
-            None => Ok(Some(Self::new(head, content, message.reply_to.clone()))),
-        }
-    }
-
-    /// Tells the node that the page is consumed, if it wants to know.
-    pub(crate) async fn confirm(&self, client: &mut Client) -> anyhow::Result<()> {
-        let Some(credit) = &self.credit else {
-            return Ok(());
-        };
-        client.publish(&Message::new(credit.clone(), "")).await?;
-        client.send().await
+    fn print(&mut self, page: &[u8]) -> anyhow::Result<Head> {
+        let (line, content) = page.split_at(memchr(b'\n', page).map_or(page.len(), |end| end + 1));
+        let head: Head = serde_json::from_slice(line).context("cannot parse the node's answer")?;
+        output::write_stdout(content)?;
+        self.missed += head.from.saturating_sub(self.offset);
+        self.offset = head.from.saturating_add(head.sizes.len() as u64);
+        self.writer_waits |= head.writer_waits;
+        Ok(head)
     }
 }

@@ -3,7 +3,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 use reqwest::Method;
-use tidings_servers::api::{DrainJobs, DrainProgress};
+use tidings_servers::api::{DrainJobs, DrainProgress, DrainStreams};
 use tokio::time::{sleep, timeout};
 
 use crate::cli::client::events::Events;
@@ -15,8 +15,8 @@ use crate::cli::output;
 /// The node tells its clients where else they can connect. They have
 /// `gateway.lame_duck_grace` to move by themselves. The node then closes the
 /// remaining clients over `gateway.lame_duck_duration`, each after it has
-/// received its pending messages. Busy workers have both times to finish their jobs. Meanwhile the
-/// node hands over the jobs that it stores. Then it leaves. SIGUSR2 does the same.
+/// received its pending messages. Busy workers, and writers and readers of streams, have both times to
+/// finish. Meanwhile the node hands over the jobs that it stores. Then it leaves. SIGUSR2 does the same.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     /// Show the progress, and return only when the node has ended. Fail if jobs remain that no other
@@ -48,8 +48,8 @@ pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
         return Ok(());
     };
     let end = async {
-        let jobs = show_progress(events).await?;
-        if let Some(warning) = jobs.warning() {
+        let (jobs, cut) = show_progress(events).await?;
+        for warning in jobs.warning().into_iter().chain(cut.warning()) {
             output::write_stderr(format_args!("warning: {warning}"));
         }
         while http.is_there(&answer.node).await? {
@@ -68,22 +68,30 @@ pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
 }
 
 /// Prints each change of the progress, and returns the final figures.
-async fn show_progress(mut events: Events) -> anyhow::Result<DrainJobs> {
+async fn show_progress(mut events: Events) -> anyhow::Result<(DrainJobs, DrainStreams)> {
     const UNKNOWN: &str = "the node has not said whether it has handed over its jobs; \
                            read its log, and keep its data directory";
-    let mut shown = (0, 0, 0);
+    let mut shown = (0, 0, 0, DrainStreams::default());
     loop {
         let event = events.next().await.context(UNKNOWN)?;
         let progress: DrainProgress = serde_json::from_str(&event).context(UNKNOWN)?;
         let jobs = progress.jobs.context(UNKNOWN)?;
         if progress.ended {
-            return Ok(jobs);
+            return Ok((jobs, progress.streams));
         }
-        let figures = (progress.drain.clients, jobs.running, jobs.pending);
+        let figures = (
+            progress.drain.clients,
+            jobs.running,
+            jobs.pending,
+            progress.streams,
+        );
         if std::mem::replace(&mut shown, figures) != figures {
-            let (clients, running, pending) = figures;
+            let (clients, running, pending, streams) = figures;
+            let streams = streams
+                .summary()
+                .map_or(String::new(), |text| format!(", {text}"));
             output::write_stderr(format_args!(
-                "clients: {clients}, jobs running: {running}, jobs to hand over: {pending}"
+                "clients: {clients}, jobs running: {running}, jobs to hand over: {pending}{streams}"
             ));
         }
     }

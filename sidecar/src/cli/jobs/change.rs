@@ -9,7 +9,7 @@ use tidings_servers::api::{ChangedSchedule, JobChangesAnswer, JobDetails};
 use tidings_servers::operations::jobs::ChangeJobs;
 
 use super::list::state_parser;
-use super::requests::{Requests, request};
+use super::requests::{connect, request};
 use super::show::JobArgs;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::RetryArgs;
@@ -46,7 +46,7 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
         JobAction::Retry => ("retry", "retried", "failed and expired jobs"),
         JobAction::Delete => ("delete", "deleted", "jobs that have ended"),
     };
-    let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
+    let mut requests = connect(args.client, RetryArgs::default()).await?;
     if let Some(id) = args.id {
         let job: JobDetails = requests.ask(request(&format!("{verb}.{id}"), "")?).await?;
         return output::write_stdout(match action {

@@ -5,13 +5,14 @@ use std::time::Duration;
 use anyhow::ensure;
 use serde::Deserialize;
 use serde_json::json;
-use tidings::Message;
 use tidings::jobs::{JobError, JobId, JobState, JobStream};
-use tidings_servers::api::JobDetails;
+use tidings::streams::StreamEnd;
+use tidings_servers::api::{JobBytes, JobDetails};
 use tokio::time::sleep;
 
-use super::requests::{Requests, refusal_code, request};
-use crate::cli::client::stream_reader::Page;
+use super::requests::{ask_about_known_job, request};
+use crate::cli::client::requests::{Requests, refusal_code};
+use crate::cli::client::stream_reader::StreamReader;
 use crate::cli::output;
 
 #[derive(Deserialize)]
@@ -24,10 +25,11 @@ enum Next {
 /// How much of an attempt's stream has been printed.
 #[derive(Default)]
 struct Printed {
-    offset: u64,
+    reader: StreamReader,
     has_ended: bool,
     is_complete: bool,
-    has_gap: bool,
+    /// Whether the stream has expired, or is gone with its node.
+    is_removed: bool,
 }
 
 /// Prints the output of a job until the job has ended. Returns the job, without its result if the
@@ -38,9 +40,14 @@ pub(super) async fn follow(requests: &mut Requests, id: JobId) -> anyhow::Result
     let mut job = loop {
         let query = json!({ "after": current.as_ref().filter(|_| printed.has_ended) });
         let query = request(&format!("stream.{id}"), query.to_string())?;
-        let next = match requests.ask_about_known_job(&query).await? {
-            Next::Stream(next) => next,
-            Next::Ended(job) => break *job,
+        let next = match ask_about_known_job(requests, &query).await {
+            Ok(Next::Stream(next)) => next,
+            Ok(Next::Ended(job)) => break *job,
+            Err(error) if refusal_code(&error) == Some("missing") => {
+                printed.is_removed = true;
+                break ask_about_known_job(requests, &request(&format!("get.{id}"), "")?).await?;
+            }
+            Err(error) => return Err(error),
         };
         match current.replace(next.clone()) {
             Some(former) if former == next => sleep(RESUME_PAUSE).await,
@@ -52,14 +59,29 @@ pub(super) async fn follow(requests: &mut Requests, id: JobId) -> anyhow::Result
                 Some("unreachable") => {}
                 Some("unknown") => {
                     printed.has_ended = true;
-                    printed.has_gap = true;
+                    printed.is_removed = true;
                 }
                 _ => requests.reconnect(error).await?,
             }
         }
     };
-    if job.state == JobState::Done && current.is_some() {
-        ensure!(!printed.has_gap, JobError::OutputMissing(id));
+    if printed.is_removed {
+        let result = job.result.as_ref().map(JobBytes::decode);
+        let has_result = result.into_iter().flatten().any(|bytes| !bytes.is_empty());
+        // Neither a part of the output nor an empty result may pass for the whole answer.
+        let is_misleading =
+            job.state == JobState::Done && (printed.reader.offset > 0 || !has_result);
+        ensure!(!is_misleading, JobError::OutputMissing(id));
+        let instead = if has_result {
+            "; printing its result instead"
+        } else {
+            ""
+        };
+        output::write_stderr(format_args!(
+            "the output of job {id} is no longer stored{instead}"
+        ));
+    } else if job.state == JobState::Done && current.is_some() {
+        ensure!(printed.reader.missed == 0, JobError::OutputMissing(id));
         match printed.is_complete {
             true => job.job.result = None,
             false => printed.restart(job.attempt),
@@ -75,23 +97,10 @@ impl Printed {
     }
 
     async fn print_rest(&mut self, requests: &mut Requests, of: &JobStream) -> anyhow::Result<()> {
-        let subject = format!("$TIDINGS.stream.{}", of.stream).parse()?;
-        let query = json!({ "push": true, "from": self.offset });
-        requests
-            .send(Message::new(subject, query.to_string()))
-            .await?;
-        while let Some(page) = Page::parse(&requests.next_answer().await?)? {
-            output::write_stdout(&page.content)?;
-            self.has_gap |= page.from > self.offset;
-            self.offset = page.next;
-            page.confirm(&mut requests.client).await?;
-            if let Some(end) = page.end {
-                // An attempt may outlive an outage of its node, and its stream then continues.
-                self.has_ended = end != "aborted";
-                self.is_complete = end == "complete";
-                break;
-            }
-        }
+        let end = self.reader.print_rest(requests, &of.stream).await?;
+        // An attempt may outlive an outage of its node, and its stream then continues.
+        self.has_ended = end != StreamEnd::Aborted;
+        self.is_complete = end == StreamEnd::Complete;
         Ok(())
     }
 }

@@ -12,9 +12,10 @@ use tidings_servers::api::{
 };
 use tidings_servers::operations::jobs::{CountJobs, ListJobs, PageJobs};
 
-use super::requests::{Requests, request};
+use super::requests::{connect, request};
 use super::show;
 use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::requests::Requests;
 use crate::cli::client::retry::RetryArgs;
 use crate::cli::output::{self, or_dash, table};
 
@@ -49,7 +50,7 @@ pub(super) fn state_parser() -> impl TypedValueParser<Value = JobState> {
 }
 
 pub(super) async fn list(args: ListArgs) -> anyhow::Result<()> {
-    let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
+    let mut requests = connect(args.client, RetryArgs::default()).await?;
     if args.summary {
         return summarise(&mut requests, args.pattern, args.json).await;
     }

@@ -6,7 +6,7 @@ use clap::Args;
 use tidings::jobs::{JobId, JobState};
 use tidings_servers::api::{JobBytes, JobDetails, JobRunsAnswer};
 
-use super::requests::{Requests, request};
+use super::requests::{connect, request};
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::RetryArgs;
 use crate::cli::output;
@@ -29,7 +29,7 @@ impl JobArgs {
         verb: &str,
         as_text: fn(&JobDetails) -> String,
     ) -> anyhow::Result<()> {
-        let mut requests = Requests::connect(self.client, RetryArgs::default()).await?;
+        let mut requests = connect(self.client, RetryArgs::default()).await?;
         let job: JobDetails = requests
             .ask(request(&format!("{verb}.{}", self.id), "")?)
             .await?;

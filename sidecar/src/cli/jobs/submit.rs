@@ -10,9 +10,10 @@ use tidings_servers::api::{
 };
 
 use super::follow::follow;
-use super::requests::{Requests, request};
+use super::requests::{ask_about_known_job, connect, request};
 use super::times::{TimeArgs, option};
 use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::requests::Requests;
 use crate::cli::client::retry::RetryArgs;
 use crate::cli::messages::publish::MessageArgs;
 use crate::cli::output;
@@ -126,7 +127,7 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     let submission = request(&format!("{verb}.{}", job.topic), job.payload)?;
     let submission = submission.with_headers(job.headers);
 
-    let mut requests = Requests::connect(args.client, args.retry).await?;
+    let mut requests = connect(args.client, args.retry).await?;
     if is_serial {
         requests.client.require_claims("serial jobs")?;
     }
@@ -165,7 +166,7 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
 }
 
 pub(super) async fn wait(args: WaitArgs) -> anyhow::Result<()> {
-    let mut requests = Requests::connect(args.client, args.retry).await?;
+    let mut requests = connect(args.client, args.retry).await?;
     // A mistyped id fails here, at once.
     let get = request(&format!("get.{}", args.id), "")?;
     let mut job: JobDetails = requests.ask_any_node(&get).await?;
@@ -246,7 +247,7 @@ async fn ended(requests: &mut Requests, id: JobId, follows: bool) -> anyhow::Res
         return follow(requests, id).await;
     }
     let wait = request(&format!("wait.{id}"), "")?;
-    requests.ask_about_known_job(&wait).await
+    ask_about_known_job(requests, &wait).await
 }
 
 /// Prints the result of a job that has ended, and fails unless it is done.

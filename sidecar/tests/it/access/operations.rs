@@ -33,6 +33,8 @@ fn role(rights: &[Right], has_subjects: bool) -> RoleConfig {
     let view = match rights {
         _ if rights.contains(&Right::ViewEverything) => "everything",
         _ if rights.contains(&Right::ViewScope) => "scope",
+        // Only users have this right without the whole scope. `tokens` tests them.
+        _ if rights.contains(&Right::ViewMembers) => "scope",
         _ => "nothing",
     };
     serde_json::from_value(json!({
@@ -179,8 +181,10 @@ fn every_subject_in_the_gateway_and_the_manual_has_a_row() {
     });
     let mut subjects: BTreeSet<_> = names.map(|name| format!("$TIDINGS.{name}")).collect();
     assert!(subjects.contains("$TIDINGS.job.stops"));
-    // These topics list claimants, and take no requests.
-    subjects.retain(|subject| !subject.starts_with("$TIDINGS.line."));
+    // These topics list claimants and named streams, and take no requests.
+    subjects.retain(|subject| {
+        !subject.starts_with("$TIDINGS.line.") && !subject.starts_with("$TIDINGS.named.")
+    });
     subjects.retain(|subject| {
         Operation::of_subject(subject).is_none() && !rows.iter().any(|row| row.starts_with(subject))
     });

@@ -2,7 +2,7 @@
 
 use tidings::access::Operation;
 use tidings::jobs::JobOptions;
-use tidings::streams::StreamOptions;
+use tidings::streams::{NamedStreamOptions, StreamOptions};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -49,6 +49,7 @@ impl Probe {
                 "cancel"
             };
             let values = [
+                ("named.{stream}.{topic}", &stream[..]),
                 ("{topic}", topic),
                 ("{job}", &job),
                 ("{stream}", &stream),
@@ -128,7 +129,7 @@ impl Probe {
             .unwrap()
             .id;
         // A failed job can be retried, and nobody has to wait for it.
-        let waits = [".job.wait.", ".job.stream."]
+        let waits = [".job.wait.", ".job.stream.", "/output"]
             .iter()
             .any(|part| attempt.request.contains(part));
         if is_retry(attempt.operation) && !attempt.request.contains("run") || waits {
@@ -136,7 +137,19 @@ impl Probe {
             worker.next().await.unwrap().reject("no").unwrap();
             session.jobs().wait(job).await.unwrap();
         }
-        let writer = session.stream(StreamOptions::default()).unwrap();
+        let name = attempt.topic.parse().unwrap();
+        let needs_name = ["Find or read a named", "Stop a named"]
+            .iter()
+            .any(|start| attempt.operation.name.starts_with(start));
+        let writer = match needs_name || attempt.request.contains(".named.") {
+            true => {
+                session
+                    .stream_named(&name, NamedStreamOptions::default())
+                    .await
+            }
+            false => session.stream(StreamOptions::default()),
+        };
+        let writer = writer.unwrap();
         let stream = writer.id().to_string();
         writer.finish();
         session.subscribe(&attempt.topic.parse().unwrap()).unwrap();
@@ -167,7 +180,7 @@ impl Probe {
                 .ask(&format!("PUB {subject} 0\r\n\r\n"))
                 .await
                 .concat(),
-            ["stream", verb, _] => {
+            ["stream", verb @ ("push" | "finish" | "fail"), _] => {
                 let opened = request(&mut client, "$TIDINGS.stream.open", "").await;
                 let json: Value = serde_json::from_str(&opened).unwrap_or_default();
                 match json["stream"].as_str() {

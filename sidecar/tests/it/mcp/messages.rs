@@ -282,7 +282,7 @@ async fn clients_of_every_revision_are_served() {
         assert!(server.instructions.clone().unwrap().contains("receive"));
         assert_eq!(client.list_all_tools().await.unwrap().len(), 19);
         assert_eq!(client.list_all_resources().await.unwrap().len(), 2);
-        assert_eq!(client.list_all_resource_templates().await.unwrap().len(), 3);
+        assert_eq!(client.list_all_resource_templates().await.unwrap().len(), 4);
         let call = async |tool: &'static str, arguments: Value| {
             let arguments = arguments.as_object().unwrap().clone();
             let params = CallToolRequestParams::new(tool).with_arguments(arguments);

@@ -358,3 +358,21 @@ async fn last_message_is_refused_once_the_role_may_no_longer_subscribe() {
     let answer = agent.answer("tidings://topics/work.a").await.to_string();
     assert!(answer.contains("may not subscribe"), "{answer}");
 }
+
+#[tokio::test]
+async fn named_stream_is_read_by_its_name_or_its_escaped_id() {
+    let server = TestServer::start_with(|_| ()).await;
+    let (session, _inbox) = server.node().session(SessionOptions::default()).unwrap();
+    let opening = session.stream_named(&"chat.ü".parse().unwrap(), Default::default());
+    let mut writer = opening.await.unwrap();
+    // The first page reaches its size within a character.
+    let text = "€".repeat(23_000);
+    for chunk in text.as_bytes().chunks(1_024) {
+        writer.push(chunk.to_vec()).unwrap();
+    }
+    let agent = server.agent();
+    let answer = agent.answer("tidings://named-streams/chat.%C3%BC").await;
+    let contents = &answer["result"]["contents"];
+    let (rest, _) = agent.page(contents[1]["uri"].as_str().unwrap()).await;
+    assert!(contents[0]["text"].as_str().unwrap().to_owned() + &rest == text);
+}

@@ -64,8 +64,8 @@ pub(crate) struct ConnectionRecord {
     waker: AtomicWaker,
     /// Whether the connection has to end.
     is_to_end: AtomicBool,
-    /// Whether the client has jobs that it has not answered.
-    has_jobs: AtomicBool,
+    /// Whether the client has jobs that it has not answered, or unfinished streams.
+    is_busy: AtomicBool,
     /// At most one for each HTTP request that is under way.
     inquiries: Mutex<Vec<Inquiry>>,
 }
@@ -144,7 +144,7 @@ impl ConnectionRecord {
             is_notified: AtomicBool::new(false),
             waker: AtomicWaker::new(),
             is_to_end: AtomicBool::new(false),
-            has_jobs: AtomicBool::new(false),
+            is_busy: AtomicBool::new(false),
             inquiries: Mutex::default(),
         }
     }
@@ -171,12 +171,12 @@ impl ConnectionRecord {
         self.out_bytes.store(out_bytes, Relaxed);
     }
 
-    pub(crate) fn set_has_jobs(&self, has_jobs: bool) {
-        self.has_jobs.store(has_jobs, Relaxed);
+    pub(crate) fn set_busy(&self, is_busy: bool) {
+        self.is_busy.store(is_busy, Relaxed);
     }
 
-    pub(super) fn has_jobs(&self) -> bool {
-        self.has_jobs.load(Relaxed)
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_busy.load(Relaxed)
     }
 
     pub(crate) fn touch(&self, now: Instant) {

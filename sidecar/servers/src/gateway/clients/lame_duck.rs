@@ -3,8 +3,8 @@
 //! The gateway stops accepting clients, the other nodes stop sending it theirs, and its own clients
 //! receive `INFO` with `ldm`. Clients that can move do so within the grace period. The gateway
 //! closes the others one after another, so that they do not all reach the other nodes at once. Each
-//! client first receives the messages that were sent to it. A client that works on jobs stays until
-//! it has answered them, or the time for closing is over.
+//! client first receives the messages that were sent to it. A client that works on jobs, or that writes or
+//! follows streams, stays until it has finished them, or the time for closing is over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use tracing::info;
 
 use super::Clients;
 use super::connection_record::ConnectionRecord;
+use crate::common::stream_drain::StreamDrain;
 
 impl Clients {
     /// Sends all clients to other nodes and accepts no new ones. Returns when no client is left.
@@ -39,6 +40,10 @@ impl Clients {
 
     pub(crate) fn is_asked_to_drain(&self) -> bool {
         self.inner.drain_asked.is_cancelled()
+    }
+
+    pub(crate) fn streams(&self) -> &StreamDrain {
+        &self.inner.streams
     }
 
     async fn send_away(&self) {
@@ -79,29 +84,38 @@ impl Clients {
 
     /// Tells all connections to end within `duration`.
     async fn end_all(&self, duration: Duration) {
-        let (busy, idle) = self
-            .open()
-            .into_iter()
-            .partition(|record| record.has_jobs());
-        tokio::join!(end_gradually(idle, duration), end_when_idle(busy, duration));
+        let (busy, idle) = self.open().into_iter().partition(|record| record.is_busy());
+        let deadline = Instant::now() + duration;
+        let others = async { end_when_idle(end_gradually(idle, duration).await, deadline).await };
+        tokio::join!(others, end_when_idle(busy, deadline));
     }
 }
 
-async fn end_gradually(records: Vec<Arc<ConnectionRecord>>, duration: Duration) {
+/// Returns the connections that it has spared, because they had begun a stream before their turn.
+async fn end_gradually(
+    records: Vec<Arc<ConnectionRecord>>,
+    duration: Duration,
+) -> Vec<Arc<ConnectionRecord>> {
     let (pause, at_once) = pace(records.len(), duration);
-    for records in records.chunks(at_once) {
-        records.iter().for_each(|record| record.end());
+    let mut busy = Vec::new();
+    for batch in records.chunks(at_once) {
+        for record in batch {
+            match record.is_busy() {
+                true => busy.push(Arc::clone(record)),
+                false => record.end(),
+            }
+        }
         sleep(pause).await;
     }
+    busy
 }
 
-/// Ends each connection once its client has answered its jobs, at the latest after `limit`.
-async fn end_when_idle(mut records: Vec<Arc<ConnectionRecord>>, limit: Duration) {
-    let deadline = Instant::now() + limit;
+/// Ends each connection once its client is no longer busy, at the latest at the deadline.
+async fn end_when_idle(mut records: Vec<Arc<ConnectionRecord>>, deadline: Instant) {
     while !records.is_empty() {
         sleep(IDLE_CHECK).await;
         let is_overdue = Instant::now() >= deadline;
-        let due = records.extract_if(.., |record| is_overdue || !record.has_jobs());
+        let due = records.extract_if(.., |record| is_overdue || !record.is_busy());
         due.for_each(|record| record.end());
     }
 }
@@ -115,7 +129,7 @@ fn pace(clients: usize, duration: Duration) -> (Duration, usize) {
     ((duration / steps).min(PAUSE_MAX), at_once)
 }
 
-/// How often the gateway looks whether a busy client has answered its jobs.
+/// How often the gateway looks whether a busy client has become idle.
 const IDLE_CHECK: Duration = Duration::from_millis(50);
 /// The shortest and the longest pause between two batches.
 const PAUSE_MIN: Duration = Duration::from_millis(5);

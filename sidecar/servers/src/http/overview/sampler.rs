@@ -86,6 +86,7 @@ impl Sample {
             delivered_per_s: rate(old.stats.delivered, stats.delivered, time),
             jobs_lacking_copies: jobs_lacking_copies(node),
             reached_limits: LimitAnswer::all(node),
+            open_streams: node.stream_stats().writing,
             renewal: None,
             authority: None,
             dropped: dropped.map(|(why, count)| (why.into(), count)).collect(),

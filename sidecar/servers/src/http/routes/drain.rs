@@ -127,6 +127,10 @@ fn progress(state: &HttpState, ended: bool) -> DrainProgress {
             clients: clients.connected(),
         },
         jobs: Some(DrainJobs::of(node)),
+        streams: match ended {
+            true => clients.streams().cut(),
+            false => clients.streams().unfinished(node),
+        },
         ended,
     }
 }

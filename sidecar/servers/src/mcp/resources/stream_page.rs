@@ -3,10 +3,12 @@ use base64::engine::general_purpose::STANDARD;
 use rmcp::model::ResourceContents;
 use tidings::streams::{FollowError, Followed, Following, StreamEnd};
 
+use crate::common::characters::{is_text, whole_characters};
+use crate::common::stream_uri;
 use crate::mcp::format::results::{StreamResult, json};
 
 /// Reads a page of a stream: the chunks that are written so far.
-/// The page ends with the chunk that reaches 64 KiB.
+/// The page ends with the chunk that reaches 64 KiB, or with a later one that ends a character.
 ///
 /// Returns the text, or the bytes if they are not text,
 /// and a JSON object that says where the stream continues.
@@ -24,7 +26,7 @@ pub(crate) async fn read(
     let mut state = "open";
     let mut end = None;
     while let Some(followed) = following.so_far().await? {
-        let is_full = bytes.len() >= BYTES_MAX || lengths.len() >= CHUNKS_MAX;
+        let is_full = is_full(&bytes) || lengths.len() >= CHUNKS_MAX;
         match followed {
             Followed::Chunk { bytes: chunk, .. } if !is_full => {
                 bytes.extend_from_slice(&chunk);
@@ -43,7 +45,7 @@ pub(crate) async fn read(
             }
         }
     }
-    if end.is_none() {
+    if end.is_none() && state == "open" {
         cut_at_character(&mut bytes, &mut lengths);
     }
     let next = from.saturating_add(lengths.len() as u64);
@@ -59,21 +61,28 @@ pub(crate) async fn read(
         Err(error) => ResourceContents::blob(STANDARD.encode(error.as_bytes()), uri)
             .with_mime_type("application/octet-stream"),
     };
-    let rest = format!("tidings://streams/{}?from={next}", following.id());
+    let rest = format!(
+        "tidings://streams/{}?from={next}",
+        stream_uri::escape(following.id())
+    );
     Ok(vec![content, json(&state, rest)])
 }
 
-/// If the bytes end within a character, leaves the chunk
-/// where the character begins for the next page.
+/// A page that ended within a character would turn itself and the next page into binary data.
+fn is_full(bytes: &[u8]) -> bool {
+    match bytes.len() {
+        ..BYTES_MAX => false,
+        BYTES_MAX..EXTENDED_BYTES_MAX => whole_characters(bytes) == bytes.len(),
+        _ => true,
+    }
+}
+
+/// Leaves the last chunks of a text for the next page, until it ends with a whole character.
 fn cut_at_character(bytes: &mut Vec<u8>, lengths: &mut Vec<usize>) {
-    let Err(cut) = str::from_utf8(bytes) else {
-        return;
-    };
-    if cut.error_len().is_some() {
-        // The bytes are not text.
+    if !is_text(bytes) {
         return;
     }
-    while bytes.len() > cut.valid_up_to()
+    while whole_characters(bytes) < bytes.len()
         && let Some(last) = lengths.pop()
     {
         bytes.truncate(bytes.len() - last);
@@ -82,6 +91,8 @@ fn cut_at_character(bytes: &mut Vec<u8>, lengths: &mut Vec<usize>) {
 
 /// The size at which a page ends, the same as for messages.
 const BYTES_MAX: usize = 64 << 10;
+/// The size at which a page ends even within a character.
+const EXTENDED_BYTES_MAX: usize = 512 << 10;
 /// The maximum number of chunks in a page. It bounds
 /// the memory if another node sends many empty ones.
 const CHUNKS_MAX: usize = 64 << 10;

@@ -91,8 +91,8 @@ export class Memberships {
   }
 
   #join({ scope, topic, node, member, agent }) {
-    // These members are the places in the line for a claim, and receive no messages.
-    if (topic.startsWith("$TIDINGS.line.")) return;
+    // These members stand for places in the line for a claim and for names of streams, and receive no messages.
+    if (/^\$TIDINGS\.(line|named|stream)\./.test(topic)) return;
     const key = topicKey({ scope, topic });
     if (!this.topics.has(key)) {
       this.topics.set(key, { key, scope, topic, members: 0 });

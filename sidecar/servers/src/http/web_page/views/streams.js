@@ -8,7 +8,7 @@ import { VirtualList } from "./virtual_list.js";
 const STREAMS_MAX = 1_000;
 /** The page shows the end of a longer stream. */
 const TEXT_MAX = 200_000;
-const SIGNS = { open: "●", complete: "✓" };
+const SIGNS = { open: "●", complete: "✓", done: "✓" };
 
 export class StreamsView {
   /** `{key, chunks, state}` by id, oldest first. */
@@ -51,11 +51,14 @@ export class StreamsView {
     if (key) select({ key });
   }
 
-  render(_, query) {
+  render({ overview }, query) {
     const found = [...this.#streams.values()].filter(({ key }) => key.includes(query)).reverse();
-    const nothing = "Streams appear here when they grow. To read another one, enter its id in the search field.";
+    const nothing = `Streams appear here when they grow, except for named streams and the output of jobs.
+      To read any stream, enter its id, its name or the id of its job in the search field.`;
     this.#list.show(found, query ? `No stream matches. Enter opens “${cut(query, 80)}”.` : nothing);
-    setText(byId("stream-count"), this.#listState || count(found.length));
+    const open = (overview?.nodes ?? []).reduce((sum, { metrics }) => sum + (metrics?.open_streams ?? 0), 0);
+    const counts = open ? `${count(open)} open in the cluster, ${count(found.length)} listed` : count(found.length);
+    setText(byId("stream-count"), this.#listState || counts);
     setText(byId("stream-state"), this.#state);
     const box = byId("stream-text");
     const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 8;
@@ -88,7 +91,7 @@ export class StreamsView {
   #read(id) {
     this.#reading = new AbortController();
     setText(byId("stream-name"), id);
-    follow(address(["streams", id]), {
+    follow(address(pathOf(id)), {
       signal: this.#reading.signal,
       onEvent: (name, data) => this.#receive(name, data),
       onProblem: ({ message }) => (this.#state = `✕ ${message}`),
@@ -97,21 +100,28 @@ export class StreamsView {
 
   #receive(name, data) {
     if (name === "end" || name === "error") {
-      const { state = "error", offset, error } = JSON.parse(data);
-      this.#state = [signed(state), offset !== undefined && plural(offset, "chunk"), error].filter(Boolean).join(" · ");
+      const { state = "error", offset, error, output_missing: isMissing } = JSON.parse(data);
+      const details = [offset !== undefined && plural(offset, "chunk"), error, isMissing && "the output is no longer stored"];
+      this.#state = [signed(state), ...details].filter(Boolean).join(" · ");
       if (name === "end") this.#reading.abort();
     } else {
       this.#state = signed("open");
-      this.#text += chunkText(name, data);
+      this.#text = name === "attempt" ? "" : this.#text + chunkText(name, data);
       if (this.#text.length > TEXT_MAX) this.#text = `…${this.#text.slice(-TEXT_MAX / 2)}`;
     }
     this.#render();
   }
 }
 
+/** Returns the route for the id of a job, the id of a stream, or a name. */
+function pathOf(key) {
+  if (/^[\da-f]{32}$/.test(key)) return ["jobs", key, "output"];
+  return /^[^.]+-\d+-\d+$|^named\.[^.]+-\d+-\d+\./.test(key) ? ["streams", key] : ["topics", key, "stream"];
+}
+
 function chunkText(name, data) {
   if (name === "binary") return new TextDecoder().decode(Uint8Array.from(atob(data), (byte) => byte.charCodeAt(0)));
-  if (name !== "missed") return data;
+  if (name !== "missed") return name === "message" ? data : "";
   const { from, to } = JSON.parse(data);
   return `[${plural(to - from, "chunk")} no longer kept]\n`;
 }
