@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidings::claims::{Claim, ClaimError};
 use tidings::{Inbox, Message, Node, Session};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::session::open_unrecorded;
@@ -61,7 +61,7 @@ impl Claimant {
                 Err(error) => {
                     self.record_loss(number, &error);
                     if claim.member().is_some() {
-                        sleep(Duration::from_millis(self.plan.stop_ms)).await;
+                        ignore_requests(&mut inbox, Duration::from_millis(self.plan.stop_ms)).await;
                     }
                 }
             },
@@ -100,7 +100,7 @@ impl Claimant {
                     return Ok(());
                 }
                 self.record(number, ClaimEvent::FellSilent);
-                sleep(3 * self.plan.ttl()).await;
+                ignore_requests(inbox, 3 * self.plan.ttl()).await;
                 continue;
             }
             let due = hold_until
@@ -127,6 +127,13 @@ impl Claimant {
     fn record(&self, claim: u64, event: ClaimEvent) {
         self.journal.record(TraceEvent::Claim { claim, event });
     }
+}
+
+/// Discards requests for some time. The run may end meanwhile, and all mailboxes must then be empty.
+async fn ignore_requests(inbox: &mut Inbox, time: Duration) {
+    let until = Instant::now() + time;
+    while let Ok(Ok(_)) = timeout_at(until, inbox.recv()).await {}
+    sleep_until(until).await;
 }
 
 /// Sends a request on a claimed topic, and records who has answered.
