@@ -73,6 +73,8 @@ pub struct NodeInstance {
     pub expires: Option<Instant>,
     /// The tasks of this incarnation.
     pub tasks: TaskGroup,
+    /// Tracks the task in which the node drains its streams, once it has begun to.
+    pub stream_drain: Option<TaskTracker>,
     /// The nodes that this node showed when its host was frozen.
     seen_before: Vec<NodeSummary>,
     starvation: Option<Starvation>,
@@ -235,6 +237,7 @@ impl Host {
             servers: BTreeMap::new(),
             expires,
             tasks,
+            stream_drain: None,
             seen_before: Vec::new(),
             starvation: None,
         });

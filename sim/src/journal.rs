@@ -15,6 +15,7 @@ mod ground_truth;
 pub mod job_event;
 /// The links that nodes report.
 mod links;
+pub mod name_event;
 pub mod reported_violations;
 /// The state that the events of a watch add up to.
 pub mod watch_replay;

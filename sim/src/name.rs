@@ -22,7 +22,7 @@ pub fn host(name: &NodeId) -> Option<usize> {
     name.as_str().strip_prefix('n')?.parse().ok()
 }
 
-/// Returns the scope of changes, claims and kept messages, which no agent uses.
+/// Returns the scope of changes, claims, streams and kept messages, which no agent uses.
 pub fn replica_scope() -> Scope {
     Scope::parse("replicas").expect("it is the name of a scope")
 }

@@ -4,7 +4,7 @@
 //!
 //! - At any time they check [`order`], [`members_only`], [`mailbox`], [`accounting`],
 //!   [`needless_loss`], [`gossip`], [`barrier`], [`spread`], [`assurance`], [`questions`], [`streams`],
-//!   [`reach`], [`claims`] and [`jobs`].
+//!   [`names`], [`reach`], [`claims`] and [`jobs`].
 //! - Once the network is whole, they check [`views`](cluster::views), [`detection`] and [`links`].
 //! - At the end they check [`delivery`], [`gaps`], [`monitor`], [`changes`], [`kept`] and [`progress`],
 //!   and once more [`accounting`], [`assurance`], [`barrier`], [`questions`], [`streams`] and [`jobs`].
@@ -40,7 +40,7 @@ pub mod spread;
 use crate::journal::Oracle;
 use crate::plan::Plan;
 use cluster::{detection, gossip, links, monitor, reach};
-use features::{assurance, changes, claims, jobs, kept, questions, streams};
+use features::{assurance, changes, claims, jobs, kept, names, questions, streams};
 
 /// Returns the oracles that observe a running simulation.
 pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
@@ -73,6 +73,9 @@ pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
     }
     if plan.has_claims() {
         oracles.push(Box::new(claims::Claims::new(plan)));
+    }
+    if plan.has_streams() {
+        oracles.push(Box::new(names::Names::new(plan)));
     }
     if plan.has_jobs() {
         oracles.push(Box::new(jobs::Jobs::new(plan)));

@@ -8,6 +8,7 @@ pub mod draw;
 /// The events of a plan.
 pub mod event;
 pub mod job_event;
+pub mod stream_event;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::network::conditions::Conditions;
 use crate::network::topology::Topology;
 use crate::plan::byzantine_config::ByzantineConfig;
 use crate::plan::event::PlanEvent;
+use crate::plan::stream_event::{FinderPlan, WriterPlan};
 
 /// Everything that a simulation does, except for chance. A
 /// plan is read from a scenario file, or drawn from a seed.
@@ -255,6 +257,10 @@ impl Plan {
                 | PlanEvent::Describe { topic, .. }
                 | PlanEvent::Ask { topic, .. }
                 | PlanEvent::AskHolder { topic, .. }
+                | PlanEvent::Write(WriterPlan {
+                    name: Some(topic), ..
+                })
+                | PlanEvent::Find(FinderPlan { name: topic, .. })
                 | PlanEvent::ExpectReplies { topic, .. }
                 | PlanEvent::ExpectRequests { topic, .. }
                 | PlanEvent::ExpectTold { topic, .. }
@@ -300,6 +306,12 @@ impl Plan {
     pub fn has_claims(&self) -> bool {
         let mut events = self.event.iter();
         events.any(|timed| matches!(timed.event, PlanEvent::Claim(_)))
+    }
+
+    /// Returns whether it writes any stream.
+    pub fn has_streams(&self) -> bool {
+        let mut events = self.event.iter();
+        events.any(|timed| matches!(timed.event, PlanEvent::Write(_)))
     }
 
     /// Returns whether it submits any schedule.

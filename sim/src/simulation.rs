@@ -221,10 +221,9 @@ impl Simulation {
             {
                 machine.crash(&self.env);
             }
-            if machine
-                .instance()
-                .is_some_and(|instance| instance.node.job_stats().hand_over.is_some())
-            {
+            if machine.instance().is_some_and(|instance| {
+                instance.node.job_stats().hand_over.is_some() || instance.stream_drain.is_some()
+            }) {
                 machine.leave(&self.env);
             }
             // A disconnected session learns of it only by reading on, and so does the ground truth.
@@ -347,6 +346,7 @@ impl Simulation {
                 .copied()
                 .unwrap_or(until)
                 .min(Instant::now() + CHECK_INTERVAL)
+                .min(self.advance_stream_drains().unwrap_or(until))
                 .min(until);
             let hosts = self.hosts.iter_mut();
             let switches = hosts.filter_map(|host| host.keep_starving(&self.env, &mut self.random));

@@ -1,32 +1,28 @@
-//! Clients that write and follow streams.
+//! Clients that write, find, stop and follow streams. Their scope is not in the ground truth, because
+//! nodes make memberships of their own for the names of streams.
 
 use std::time::Duration;
 
-use tidings::Node;
-use tidings::streams::{FollowError, Followed, StreamEnd, StreamId, StreamOptions};
+use tidings::streams::{
+    FollowError, Followed, NamedStreamOptions, STOPPED_REASON, StreamEnd, StreamError, StreamId,
+    StreamOptions, StreamWriter,
+};
+use tidings::{Node, Session};
 use tokio::time::sleep;
 
-use crate::clients::{server, session};
+use crate::clients::session::open_unrecorded;
+use crate::journal::name_event::NameEvent;
 use crate::journal::{Journal, StreamItem, TraceEvent};
-use crate::plan::event::Finish;
+use crate::plan;
+use crate::plan::stream_event::{FinderPlan, Finish, WriterPlan};
 
 /// A client on a host that writes a stream, in a session of its own.
 #[derive(Debug)]
 pub struct Writer {
     /// The node.
     pub node: Node,
-    /// The node's host.
-    pub host: usize,
-    /// The number that the plan gives the stream.
-    pub stream: usize,
-    /// The number of chunks.
-    pub chunks: u64,
-    /// The pause after each chunk.
-    pub pause: Duration,
-    /// The way the stream ends.
-    pub finish: Finish,
-    /// Whether all chunks are long, and the writer waits for its reader.
-    pub is_file: bool,
+    /// The stream to write.
+    pub plan: WriterPlan,
     /// The journal that records it.
     pub journal: Journal,
 }
@@ -53,55 +49,94 @@ pub struct Follower {
 impl Writer {
     /// Writes the stream from its beginning to its end.
     pub async fn write(self) {
-        let place = (self.host, STREAMING);
-        // The node is leaving.
-        let Ok((number, session, _inbox)) = server::open(&self.node, place, &self.journal) else {
+        let Some((session, _inbox)) = open_unrecorded(&self.node) else {
             return;
         };
-        let opened = match self.is_file {
+        if let Some(name) = &self.plan.name {
+            return self.write_named(&session, name).await;
+        }
+        let opened = match self.plan.file {
             true => session.stream_for_reader(StreamOptions::default(), Duration::MAX),
             false => session.stream(StreamOptions::default()),
         };
-        let Ok(mut writer) = opened else {
-            return;
+        if let Ok(writer) = opened {
+            let _ = self.write_to(writer).await;
+        }
+    }
+
+    async fn write_named(&self, session: &Session, name: &str) {
+        let record = name_recorder(&self.journal);
+        record(NameEvent::Opening {
+            host: self.plan.host,
+            name: name.into(),
+        });
+        let mut options = NamedStreamOptions::default();
+        options.wait = Duration::from_millis(self.plan.wait_ms);
+        options.reader_timeout = self.plan.file.then_some(Duration::MAX);
+        let writing = async {
+            let writer = session.stream_named(&plan::topic(name), options).await?;
+            record(NameEvent::Opened(writer.id().to_string()));
+            self.write_to(writer).await
         };
-        let begun = self.journal.truth(|truth| truth.streams.len());
+        record(match writing.await {
+            Ok(()) => NameEvent::Released,
+            Err(error) => NameEvent::Lost(error.code().into()),
+        });
+    }
+
+    async fn write_to(&self, mut writer: StreamWriter) -> Result<(), StreamError> {
+        let stream = self.journal.truth(|truth| truth.streams.len());
         self.journal.record(TraceEvent::StreamBegun {
-            stream: self.stream,
-            host: self.host,
+            stream: self.plan.stream,
+            host: self.plan.host,
             id: writer.id().to_string(),
+            is_file: self.plan.file,
         });
-        for chunk in 0..self.chunks {
-            // Record it first, because a follower may receive the chunk at once.
-            self.journal
-                .record(TraceEvent::StreamPushed { stream: begun });
-            let is_long = self.is_file || chunk == LONG_CHUNK;
-            if writer.write(text(begun, chunk, is_long)).await.is_err() {
-                return;
+        let interrupted = writer.interrupted();
+        let result = tokio::select! {
+            biased;
+            Some(error) = interrupted => Err(error),
+            result = self.write_chunks(&mut writer, stream) => result,
+        };
+        let end = match (&result, self.plan.finish) {
+            (Ok(()), Finish::Finish) => {
+                writer.finish();
+                StreamItem::Complete
             }
-            if !self.pause.is_zero() {
-                sleep(self.pause).await;
+            (Ok(()), Finish::Fail) => {
+                writer.fail(REASON);
+                StreamItem::Failed
+            }
+            (Err(StreamError::Stopped), _) => StreamItem::Stopped,
+            (Err(StreamError::Name(_)), _) => StreamItem::Interrupted,
+            _ => StreamItem::Aborted,
+        };
+        self.journal
+            .record(TraceEvent::StreamFinished { stream, end });
+        result
+    }
+
+    async fn write_chunks(
+        &self,
+        writer: &mut StreamWriter,
+        stream: usize,
+    ) -> Result<(), StreamError> {
+        for chunk in 0..self.plan.chunks {
+            let is_long = self.plan.file || chunk == LONG_CHUNK;
+            writer.write(text(stream, chunk, is_long)).await?;
+            self.journal.record(TraceEvent::StreamPushed { stream });
+            if self.plan.pause_ms > 0 {
+                sleep(Duration::from_millis(self.plan.pause_ms)).await;
             }
         }
-        self.journal.record(TraceEvent::StreamFinished {
-            stream: begun,
-            finish: self.finish,
-        });
-        match self.finish {
-            Finish::Finish => drop(writer.finish()),
-            Finish::Fail => drop(writer.fail(REASON)),
-            Finish::Drop => drop(writer),
-        }
-        session::end(number, session, "it has written", &self.journal);
+        Ok(())
     }
 }
 
 impl Follower {
     /// Follows the stream to its end.
     pub async fn follow(self) {
-        let place = (self.host, STREAMING);
-        // The node is leaving.
-        let Ok((number, session, _inbox)) = server::open(&self.node, place, &self.journal) else {
+        let Some((session, _inbox)) = open_unrecorded(&self.node) else {
             return;
         };
         let Ok(mut following) = session.follow(&self.id, self.from) else {
@@ -128,7 +163,10 @@ impl Follower {
                     tell(match end {
                         StreamEnd::Complete => StreamItem::Complete,
                         StreamEnd::Failed(reason) if *reason == *REASON => StreamItem::Failed,
-                        StreamEnd::Failed(_) => StreamItem::Missed,
+                        StreamEnd::Failed(reason) if *reason == *STOPPED_REASON => {
+                            StreamItem::Stopped
+                        }
+                        StreamEnd::Failed(_) => StreamItem::Interrupted,
                         StreamEnd::Aborted => StreamItem::Aborted,
                     });
                     break;
@@ -146,9 +184,30 @@ impl Follower {
                 sleep(self.pause).await;
             }
         }
-        drop(following);
-        session::end(number, session, "it has followed", &self.journal);
     }
+}
+
+/// Looks for the stream with a name, and stops it if the plan says so.
+pub async fn find(node: Node, plan: FinderPlan, journal: Journal) {
+    let Some((session, _inbox)) = open_unrecorded(&node) else {
+        return;
+    };
+    let record = name_recorder(&journal);
+    record(NameEvent::Finding(plan.clone()));
+    let wait = Duration::from_millis(plan.wait_ms);
+    let found = session.find_stream(&plan::topic(&plan.name), None, wait);
+    let id = found.await.ok().map(|found| found.id);
+    record(NameEvent::Found(id.as_ref().map(StreamId::to_string)));
+    if let Some(id) = id.filter(|_| plan.stops) {
+        let is_confirmed = session.stop_stream(&id).await.unwrap_or(false);
+        record(NameEvent::Stopped { is_confirmed });
+    }
+}
+
+/// Returns a function that records the events of a new client.
+fn name_recorder(journal: &Journal) -> impl Fn(NameEvent) {
+    let client = journal.truth(|truth| truth.step);
+    move |event| journal.record(TraceEvent::Name { client, event })
 }
 
 /// Returns the content of a chunk.
@@ -163,5 +222,3 @@ const LONG_BYTES: usize = 25_000;
 const LONG_CHUNK: u64 = 50;
 /// The reason that failing writers give.
 const REASON: &str = "it was to fail";
-/// The agent number that all writers and followers share.
-const STREAMING: usize = 20_000;

@@ -53,6 +53,9 @@ pub(crate) struct Additions {
     /// Add claimants, and serial jobs if the plan has jobs.
     #[arg(long)]
     pub(crate) with_claims: bool,
+    /// Add named streams to every plan, with outages and drains of their nodes.
+    #[arg(long)]
+    pub(crate) with_streams: bool,
 }
 
 impl Additions {
@@ -61,6 +64,9 @@ impl Additions {
         let mut plan = draw::plan(seed, nodes);
         if self.with_jobs {
             plan = draw::with_jobs(plan);
+        }
+        if self.with_streams {
+            plan = draw::with_named_streams(plan);
         }
         if self.with_claims {
             plan = draw::with_claims(draw::with_serial_jobs(plan));
@@ -75,11 +81,16 @@ impl Additions {
     pub(crate) fn options(self) -> String {
         let liars = if self.liars { " --liars" } else { "" };
         let jobs = if self.with_jobs { " --with-jobs" } else { "" };
+        let streams = if self.with_streams {
+            " --with-streams"
+        } else {
+            ""
+        };
         let claims = if self.with_claims {
             " --with-claims"
         } else {
             ""
         };
-        format!("{liars}{jobs}{claims}")
+        format!("{liars}{jobs}{claims}{streams}")
     }
 }

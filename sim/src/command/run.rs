@@ -50,6 +50,7 @@ impl Run {
                 ("liars", self.additions.liars.to_string()),
                 ("with-jobs", self.additions.with_jobs.to_string()),
                 ("with-claims", self.additions.with_claims.to_string()),
+                ("with-streams", self.additions.with_streams.to_string()),
                 ("scenario", path(&self.scenario)),
                 ("check-determinism", self.check_determinism.to_string()),
                 ("out", path(&self.out)),

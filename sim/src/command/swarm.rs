@@ -47,6 +47,7 @@ impl Swarm {
                 ("liars", self.additions.liars.to_string()),
                 ("with-jobs", self.additions.with_jobs.to_string()),
                 ("with-claims", self.additions.with_claims.to_string()),
+                ("with-streams", self.additions.with_streams.to_string()),
                 ("require-situations", self.require_situations.to_string()),
             ],
         );

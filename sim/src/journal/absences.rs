@@ -15,7 +15,7 @@ const TOLERANCE: Duration = Duration::from_millis(20);
 #[derive(Debug, Default)]
 pub struct Absences {
     /// The time that a node holds messages for a peer that is down.
-    hold: Duration,
+    pub hold: Duration,
     /// The absences in order of time, by the observing node and the absent one.
     pairs: BTreeMap<(Run, Run), Vec<Absence>>,
 }

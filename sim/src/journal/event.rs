@@ -7,8 +7,9 @@ use tidings::{MemberId, Metadata, Pattern, QueueGroup, Scope, Topic};
 
 use crate::journal::claim_event::ClaimEvent;
 use crate::journal::job_event::JobEvent;
+use crate::journal::name_event::NameEvent;
 use crate::plan::byzantine_config::Lie;
-use crate::plan::event::{Finish, Reach, RequestKind, RequestResult};
+use crate::plan::event::{Reach, RequestKind, RequestResult};
 
 /// The number of a session. Sessions are counted over all hosts of a simulation.
 pub type SessionNumber = usize;
@@ -359,18 +360,20 @@ pub enum TraceEvent {
         host: usize,
         /// The stream's id.
         id: String,
+        /// Whether the writer waits for its reader.
+        is_file: bool,
     },
-    /// A writer is about to push a chunk.
+    /// A writer has pushed a chunk.
     StreamPushed {
         /// The stream's number.
         stream: usize,
     },
-    /// A writer is about to end its stream.
+    /// A writer has ended its stream, or has learnt of its end.
     StreamFinished {
         /// The stream's number.
         stream: usize,
-        /// The way it ends.
-        finish: Finish,
+        /// The end that followers must get.
+        end: StreamItem,
     },
     /// A follower has begun to read a stream. Followers are numbered over all hosts, from 0.
     StreamFollowed {
@@ -387,6 +390,23 @@ pub enum TraceEvent {
         follower: usize,
         /// The chunk or status.
         told: StreamItem,
+    },
+    /// A node has begun to wait for the writers and readers of streams.
+    DrainingStreams {
+        /// The host.
+        host: usize,
+    },
+    /// A node has reported that no writer or reader needs it any more.
+    DrainedStreams {
+        /// The host.
+        host: usize,
+    },
+    /// Something has happened that concerns the name of a stream.
+    Name {
+        /// The step at which the writer or finder began.
+        client: u64,
+        /// The event.
+        event: NameEvent,
     },
     /// Something has happened that concerns jobs.
     Job {
@@ -512,12 +532,16 @@ pub enum StreamItem {
         /// Whether its content is that of the chunk written there.
         is_as_written: bool,
     },
-    /// Chunks are no longer there, or the follower received something that nobody wrote.
+    /// Chunks are no longer there.
     Missed,
     /// The stream is complete.
     Complete,
     /// Its writer has reported a failure.
     Failed,
+    /// A client has stopped the stream.
+    Stopped,
+    /// The node has ended the stream as failed, which happens when the writer loses the name.
+    Interrupted,
     /// The stream was aborted, and nobody writes it any more.
     Aborted,
     /// The stream does not exist.

@@ -6,7 +6,7 @@ use tidings::view::Incarnation;
 use tidings::{MemberId, Metadata, Pattern, Scope, Topic};
 
 use crate::journal::absences::{Absences, Run};
-use crate::journal::event::{Phase, SessionNumber, StreamItem, TraceEvent};
+use crate::journal::event::{Phase, SessionNumber, TraceEvent};
 use crate::journal::job_event::JobTruth;
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{Reach, RequestResult};
@@ -74,8 +74,6 @@ pub struct GroundTruth {
     pub streams: Vec<StartedStream>,
     /// The number of followers of streams.
     pub followers: usize,
-    /// The number of notable results that followers received, by the name of the rare situation.
-    pub stream_results: BTreeMap<&'static str, u64>,
     /// The jobs.
     pub jobs: JobTruth,
     /// The number of events so far. It tells their order within the same millisecond.
@@ -201,7 +199,6 @@ impl GroundTruth {
             gather_requests: 0,
             streams: Vec::new(),
             followers: 0,
-            stream_results: BTreeMap::new(),
             jobs: JobTruth::default(),
             step: 0,
             at: Duration::ZERO,
@@ -442,15 +439,6 @@ impl GroundTruth {
                 }
             }
             TraceEvent::StreamFollowed { .. } => self.followers += 1,
-            TraceEvent::StreamTold { told, .. } => {
-                let what = match told {
-                    StreamItem::Complete | StreamItem::Failed => "stream followed to its end",
-                    StreamItem::Aborted => "stream aborted",
-                    StreamItem::Unreachable => "stream unreachable",
-                    _ => return,
-                };
-                *self.stream_results.entry(what).or_default() += 1;
-            }
             TraceEvent::Gap { on, from, to, .. } => _ = self.gaps.insert((*on, *from, *to)),
             TraceEvent::Job { event } => self.jobs.apply(event),
             TraceEvent::Waiting { .. } => self.publisher_waits += 1,
@@ -482,6 +470,10 @@ impl GroundTruth {
             | TraceEvent::Paths { .. }
             | TraceEvent::StreamPushed { .. }
             | TraceEvent::StreamFinished { .. }
+            | TraceEvent::StreamTold { .. }
+            | TraceEvent::DrainingStreams { .. }
+            | TraceEvent::DrainedStreams { .. }
+            | TraceEvent::Name { .. }
             | TraceEvent::View { .. }
             | TraceEvent::Violation { .. } => {}
         }

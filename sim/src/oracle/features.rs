@@ -7,10 +7,13 @@ pub mod assurance;
 pub mod changes;
 /// A claimed topic has one holder.
 pub mod claims;
+mod contacts;
 /// Jobs end, and run once unless a fault explains more.
 pub mod jobs;
 /// Late subscribers get the last kept message, and all agree on it.
 pub mod kept;
+/// The name of a stream has one writer, which clients can find and stop.
+pub mod names;
 /// Every request gets a reply, or the reason why there is none.
 pub mod questions;
 /// Followers receive streams as they were written.

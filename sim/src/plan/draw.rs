@@ -9,6 +9,7 @@ mod faults;
 mod jobs;
 mod lasting_faults;
 mod memberships;
+mod named_streams;
 mod outages;
 mod slow_links;
 mod topologies;
@@ -26,6 +27,7 @@ use faults::with_faults;
 pub use jobs::{with_jobs, with_serial_jobs};
 use lasting_faults::with_lasting_faults;
 use memberships::{with_barriers, with_churn, with_conversations, with_updates};
+pub use named_streams::with_named_streams;
 use outages::with_flooded_outage;
 use slow_links::with_slow_links;
 use topologies::with_topology;
@@ -100,6 +102,9 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     }
     if seed::stream(number, "lasting", &[]).random_bool(0.3) {
         plan = with_lasting_faults(plan);
+    }
+    if seed::stream(number, "names", &[]).random_bool(0.25) {
+        plan = with_named_streams(plan);
     }
     let liars = seed::stream(number, "liars", &[]).random_bool(0.3);
     if liars { with_liars(plan) } else { plan }

@@ -6,6 +6,7 @@ use tidings::jobs::JobState;
 use crate::network::conditions::Conditions;
 use crate::plan::claimant::ClaimantPlan;
 use crate::plan::job_event::{AfterDrain, SchedulePlan, Submission, WorkerPlan};
+use crate::plan::stream_event::{FinderPlan, WriterPlan};
 
 /// An event that a plan makes happen. One that makes no sense at its moment does nothing,
 /// such as crashing a host that runs no node. So any event can be removed from a plan.
@@ -483,20 +484,21 @@ pub enum PlanEvent {
         nodes: usize,
     },
     /// Writes a stream on a host.
-    Write {
+    Write(WriterPlan),
+    /// Looks for the stream with a name.
+    Find(FinderPlan),
+    /// Lets a node wait for the writers and readers of streams, and then leave. Later events do not
+    /// wait for that. The node leaves when the network heals at the latest.
+    DrainStreams {
         /// The host.
         host: usize,
-        /// The number that the plan gives the stream.
-        stream: usize,
-        /// The number of chunks.
-        chunks: u64,
-        /// The pause after each chunk, in milliseconds.
-        pause_ms: u64,
-        /// The way the stream ends.
-        finish: Finish,
-        /// Whether all chunks are long, and the writer waits for its reader.
-        #[serde(default)]
-        file: bool,
+    },
+    /// Expects how often the oracles have counted a situation so far.
+    ExpectSituation {
+        /// The situation, as `swarm` prints it.
+        situation: String,
+        /// The count.
+        times: u64,
     },
     /// Follows, from a host, the last stream that was started under this number.
     Follow {
@@ -608,18 +610,6 @@ pub enum DropReason {
     PeerForgotten,
 }
 
-/// The way a stream ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Finish {
-    /// The writer finishes the stream.
-    Finish,
-    /// Its writer reports a failure.
-    Fail,
-    /// Its writer is dropped.
-    Drop,
-}
-
 /// A way to send a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -682,6 +672,7 @@ impl PlanEvent {
                 | Self::Start { .. }
                 | Self::Leave { .. }
                 | Self::Drain { .. }
+                | Self::DrainStreams { .. }
                 | Self::Freeze { .. }
                 | Self::Starve { .. }
                 | Self::Thaw { .. }
@@ -721,6 +712,7 @@ impl PlanEvent {
                 | Self::ExpectRequests { .. }
                 | Self::ExpectDropped { .. }
                 | Self::ExpectGap { .. }
+                | Self::ExpectSituation { .. }
                 | Self::ExpectAttempts { .. }
                 | Self::ExpectJobs { .. }
                 | Self::ExpectTicks { .. }
@@ -733,6 +725,7 @@ impl PlanEvent {
             Self::Heal
             | Self::ExpectReplies { .. }
             | Self::ExpectAttempts { .. }
+            | Self::ExpectSituation { .. }
             | Self::ExpectTicks { .. } => Vec::new(),
             Self::Drain { hosts, .. } => hosts.clone(),
             Self::Split { groups } => groups.concat(),
@@ -798,7 +791,9 @@ impl PlanEvent {
             | Self::ReplaceDisk { host, .. }
             | Self::FillDisk { host, .. }
             | Self::FreeDisk { host }
-            | Self::Write { host, .. }
+            | Self::Write(WriterPlan { host, .. })
+            | Self::Find(FinderPlan { host, .. })
+            | Self::DrainStreams { host }
             | Self::Follow { host, .. }
             | Self::ExpectReceived { host, .. }
             | Self::ExpectOutcomes { host, .. }

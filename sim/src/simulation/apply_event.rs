@@ -43,7 +43,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn record_fault(&self, event: &PlanEvent) -> anyhow::Result<()> {
+    pub(super) fn record_fault(&self, event: &PlanEvent) -> anyhow::Result<()> {
         let is_unsound =
             matches!(event, PlanEvent::Path { conditions, .. } if !conditions.is_sound());
         let event = toml::to_string(event)?.trim_end().replace('\n', ", ");
@@ -83,6 +83,7 @@ impl Simulation {
                 then,
                 only_leaves,
             } => self.drain(hosts, *then, *only_leaves).await?,
+            PlanEvent::DrainStreams { host } => self.drain_streams(*host),
             PlanEvent::Freeze { host } => hosts[*host].freeze(env, true),
             PlanEvent::Starve { host, pause_ms } => {
                 hosts[*host].starve(env, *pause_ms, &mut self.random)

@@ -196,6 +196,14 @@ impl Simulation {
             PlanEvent::ExpectJobs { host, .. } if self.hosts[*host].active().is_none() => {
                 Err(format!("host {host} cannot list jobs"))
             }
+            PlanEvent::ExpectSituation { situation, times } => {
+                let mut tallies = self.env.journal.tallies().into_iter();
+                let tally = tallies.find(|(name, _)| name == situation);
+                match tally.map_or(0, |(_, count)| count) {
+                    count if count == *times => Ok(()),
+                    count => Err(format!("{situation:?} occurred {count} times, not {times}")),
+                }
+            }
             PlanEvent::ExpectTicks { at_least, at_most } => {
                 let ticks: u64 = self.env.journal.truth(|truth| truth.jobs.ticks.values().sum());
                 if (*at_least..=*at_most).contains(&ticks) {

@@ -12,7 +12,7 @@ use crate::clients::churn::Churner;
 use crate::clients::conversation::Party;
 use crate::clients::request::Request;
 use crate::clients::server::Server;
-use crate::clients::stream::{Follower, Writer};
+use crate::clients::stream::{self, Follower, Writer};
 use crate::clients::{kept, replica};
 use crate::host::NodeInstance;
 use crate::journal::TraceEvent;
@@ -90,28 +90,21 @@ impl Simulation {
                 let limit = Duration::from_millis(*within_ms);
                 self.send_request(*host, &plan::topic(topic), limit, *asking);
             }
-            PlanEvent::Write {
-                host,
-                stream,
-                chunks,
-                pause_ms,
-                finish,
-                file,
-            } => {
-                let Some(instance) = self.hosts[*host].active() else {
-                    return;
-                };
-                let writer = Writer {
-                    node: instance.node.clone(),
-                    host: *host,
-                    stream: *stream,
-                    chunks: *chunks,
-                    pause: Duration::from_millis(*pause_ms),
-                    finish: *finish,
-                    is_file: *file,
-                    journal: self.env.journal.clone(),
-                };
-                instance.tasks.spawn(writer.write());
+            PlanEvent::Write(plan) => {
+                if let Some(instance) = self.hosts[plan.host].active() {
+                    let writer = Writer {
+                        node: instance.node.clone(),
+                        plan: plan.clone(),
+                        journal: self.env.journal.clone(),
+                    };
+                    instance.tasks.spawn(writer.write());
+                }
+            }
+            PlanEvent::Find(plan) => {
+                if let Some(NodeInstance { node, tasks, .. }) = self.hosts[plan.host].active() {
+                    let journal = self.env.journal.clone();
+                    tasks.spawn(stream::find(node.clone(), plan.clone(), journal));
+                }
             }
             PlanEvent::Follow {
                 host,

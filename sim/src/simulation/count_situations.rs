@@ -3,7 +3,6 @@
 use tidings::assured::Outcome;
 use tidings::monitoring::{GossipFault, LinkPath};
 
-use crate::journal::GroundTruth;
 use crate::name;
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{PlanEvent, RequestResult};
@@ -119,15 +118,6 @@ impl Simulation {
                 let same = outcomes.filter(|((_, counted), _)| *counted == outcome);
                 same.map(|(_, times)| *times as u64).sum()
             });
-            self.situations.add(situation, times);
-        }
-        for situation in [
-            "stream aborted",
-            "stream followed to its end",
-            "stream unreachable",
-        ] {
-            let count = |truth: &GroundTruth| truth.stream_results.get(situation).copied();
-            let times = self.env.journal.truth(count).unwrap_or_default();
             self.situations.add(situation, times);
         }
         let gathered = self.env.journal.truth(|truth| truth.gather_requests);

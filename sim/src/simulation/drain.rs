@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
+use crate::journal::TraceEvent;
 use crate::journal::job_event::JobEvent;
 use crate::plan::event::PlanEvent;
 use crate::plan::job_event::AfterDrain;
@@ -46,6 +47,46 @@ impl Simulation {
             self.advance_until(Instant::now() + POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Applies [`PlanEvent::DrainStreams`], unless the host is frozen or is being drained.
+    pub(super) fn drain_streams(&mut self, host: usize) {
+        let instance = self.hosts[host].active_mut();
+        let Some(instance) = instance.filter(|instance| instance.stream_drain.is_none()) else {
+            return;
+        };
+        let node = instance.node.clone();
+        let journal = self.env.journal.clone();
+        // The oracle of claims expects them to last until their node leaves.
+        let drains_claims = !self.env.plan.has_claims();
+        let drain = instance.stream_drain.insert(TaskTracker::new());
+        instance.tasks.spawn(drain.track_future(async move {
+            journal.record(TraceEvent::DrainingStreams { host });
+            if drains_claims {
+                node.drain_claims().await;
+            }
+            node.drain_streams().await;
+            journal.record(TraceEvent::DrainedStreams { host });
+        }));
+    }
+
+    /// Lets the nodes leave that have drained their streams. Returns when to look again, if any still drains.
+    pub(super) fn advance_stream_drains(&mut self) -> Option<Instant> {
+        let mut next = None;
+        for host in 0..self.hosts.len() {
+            let instance = self.hosts[host].active();
+            match instance.and_then(|instance| instance.stream_drain.as_ref()) {
+                Some(drain) if drain.is_empty() => {
+                    self.check_links();
+                    self.hosts[host].leave(&self.env);
+                    self.record_fault(&PlanEvent::Leave { host })
+                        .expect("TOML can hold every event");
+                }
+                Some(_) => next = Some(Instant::now() + POLL_INTERVAL),
+                None => {}
+            }
+        }
+        next
     }
 
     async fn finish_drain(&mut self, host: usize, then: AfterDrain) -> anyhow::Result<()> {

@@ -1,28 +1,19 @@
-mod contacts;
 mod history;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use self::contacts::Contacts;
 use self::history::History;
+use super::contacts::{Contacts, DECISION, SPREAD};
 use crate::journal::absences::Run;
 use crate::journal::claim_event::ClaimEvent;
 use crate::journal::{GroundTruth, LinkEnd, Oracle, Tally, TraceEvent};
 use crate::plan::{Plan, SEEDS};
 
-/// The time in which a calm cluster learns of a change.
-const SPREAD: Duration = Duration::from_millis(500);
-/// The time in which a calm cluster decides about a claim.
-const DECISION: Duration = Duration::from_millis(1_500);
 /// The time after which two nodes that have met again know each other's holders.
 const CATCHING_UP: Duration = Duration::from_secs(2);
 /// With `min_nodes`, nodes remember a holder for so much longer than its TTL.
 const QUORUM_MEMORY: Duration = Duration::from_secs(5);
-/// How long a new node waits for a silent seed.
-const SEED_WAIT: Duration = Duration::from_secs(3);
-/// How long a new node looks for its peers before it grants claims alone.
-const SEARCH: Duration = Duration::from_secs(8);
 
 /// A topic has one holder, which keeps its claim, and standbys follow in order and in time.
 ///
@@ -313,14 +304,7 @@ impl Claims {
             1 => Duration::ZERO,
             _ => claim.plan.ttl() + QUORUM_MEMORY,
         };
-        let mut seeds = truth.hosts.iter().take(SEEDS);
-        // A seed behind a NAT does not answer at its configured address.
-        let may_miss_seed = self.contacts.has_relays || seeds.any(|seed| seed.running.is_none());
-        let search = match nodes {
-            1 => SEARCH,
-            _ => SEED_WAIT * u32::from(may_miss_seed),
-        };
-        let ready = self.contacts.last_start + warm_up.max(search);
+        let ready = self.contacts.last_start + warm_up.max(self.contacts.search_time(truth));
         let rivals = self.rivals(claim).filter(|_| claim.plan.waits);
         let ends = rivals.map(|rival| {
             self.remembered_until(rival)

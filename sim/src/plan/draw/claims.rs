@@ -67,6 +67,6 @@ pub fn with_claims(mut plan: Plan) -> Plan {
     plan
 }
 
-fn pick<T: Copy>(random: &mut impl Rng, choices: &[T]) -> T {
+pub(super) fn pick<T: Copy>(random: &mut impl Rng, choices: &[T]) -> T {
     *choices.choose(random).expect("there is a choice")
 }

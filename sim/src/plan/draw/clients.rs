@@ -1,7 +1,8 @@
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-use crate::plan::event::{Finish, PlanEvent, RequestKind};
+use crate::plan::event::{PlanEvent, RequestKind};
+use crate::plan::stream_event::{Finish, WriterPlan};
 use crate::plan::{CHANGING, Plan};
 use crate::seed;
 
@@ -83,18 +84,18 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
         let writer = random.random_range(0..plan.nodes);
         plan.add(
             at,
-            PlanEvent::Write {
+            PlanEvent::Write(WriterPlan {
                 host: writer,
                 stream,
                 chunks,
                 pause_ms,
-                file: false,
                 finish: match random.random_range(0..4) {
                     0 => Finish::Fail,
                     1 => Finish::Drop,
                     _ => Finish::Finish,
                 },
-            },
+                ..WriterPlan::default()
+            }),
         );
         for _ in 0..random.random_range(1..6) {
             let at = plan.chaos_s.min(at + random.random_range(0.0..4.0));

@@ -6,8 +6,16 @@ use std::time::Duration;
 
 use crate::journal::absences::Run;
 use crate::journal::{GroundTruth, LinkEnd, Phase, TraceEvent};
-use crate::plan::Plan;
+use crate::plan::{Plan, SEEDS};
 
+/// The time in which a calm cluster learns of a change.
+pub(super) const SPREAD: Duration = Duration::from_millis(500);
+/// The time in which a calm cluster decides about a claim.
+pub(super) const DECISION: Duration = Duration::from_millis(1_500);
+/// How long a new node waits for a silent seed.
+const SEED_WAIT: Duration = Duration::from_secs(3);
+/// How long a new node looks for its peers before it grants claims alone.
+const SEARCH: Duration = Duration::from_secs(8);
 /// The time that links take to work normally again after a fault of the network or a pause.
 const RECOVERY: Duration = Duration::from_secs(5);
 /// A node stops waiting for a live peer that has had no link for a little longer than this.
@@ -24,7 +32,7 @@ pub(super) struct Contacts {
     last_runs: BTreeMap<usize, Run>,
     usual_paths: Option<Paths>,
     is_impaired: bool,
-    pub(super) has_relays: bool,
+    has_relays: bool,
     has_expiries: bool,
     /// The time from which packets and processes have had their usual speed. It may be in the future.
     pub(super) sound_from: Duration,
@@ -143,6 +151,17 @@ impl Contacts {
     /// Returns the time from which the network has been sound, and all views and links have been right.
     pub(super) fn calm_from(&self) -> Duration {
         self.sound_from.max(self.last_change)
+    }
+
+    /// Returns how long a new node may look for its peers before it grants claims.
+    pub(super) fn search_time(&self, truth: &GroundTruth) -> Duration {
+        let mut seeds = truth.hosts.iter().take(SEEDS);
+        // A seed behind a NAT does not answer at its configured address.
+        let may_miss_seed = self.has_relays || seeds.any(|seed| seed.running.is_none());
+        match truth.running().count() {
+            1 => SEARCH,
+            _ => SEED_WAIT * u32::from(may_miss_seed),
+        }
     }
 
     /// Returns whether two nodes were connected during all of this time.
