@@ -247,12 +247,13 @@ impl Sessions {
         self: &Arc<Self>,
         mut options: SessionOptions,
     ) -> Result<(Session, Inbox), OpenError> {
-        if let Some(user) = options.access.user() {
-            options.agent = Some(user.agent().clone());
-        }
         let slot = options.access.reserve_slot()?;
         let grant = Grant::new(&options.access, &self.broker.counters);
         let mailbox = Arc::new(Mailbox::new(options.mailbox, &self.budget));
+        if let Some(user) = options.access.user() {
+            options.agent = Some(user.agent().clone());
+            mailbox.disable_backpressure();
+        }
         let state = self.open.open(|id| SessionState {
             id,
             node: Arc::clone(self),

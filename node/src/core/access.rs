@@ -10,3 +10,4 @@ pub(crate) mod handle;
 pub(crate) mod permissions;
 mod reply_permits;
 pub(crate) mod rights;
+pub(crate) mod user;

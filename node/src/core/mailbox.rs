@@ -123,6 +123,11 @@ impl Mailbox {
         }
     }
 
+    /// Makes the mailbox overflow instead of asking publishers to wait.
+    pub(crate) fn disable_backpressure(&self) {
+        self.state.lock().may_slow_publishers = false;
+    }
+
     /// Puts a message in, or applies the overflow policy. `siblings` is the number of other mailboxes
     /// that get the same message.
     pub(crate) fn push(

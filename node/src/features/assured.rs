@@ -19,7 +19,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Sleep, sleep};
 
 use self::outcome::{AssuredOptions, Outcomes};
@@ -37,6 +37,7 @@ pub struct Assured {
     members: usize,
     done: oneshot::Receiver<Outcomes>,
     timeout: Pin<Box<Sleep>>,
+    _user_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Assured {
@@ -44,6 +45,7 @@ impl Assured {
         tracker: Arc<AssuredTracker>,
         accepted: Accepted,
         options: AssuredOptions,
+        user_permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
         Self {
             tracker,
@@ -51,6 +53,7 @@ impl Assured {
             members: accepted.members,
             done: accepted.done,
             timeout: Box::pin(sleep(options.timeout.get())),
+            _user_permit: user_permit,
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidings_identity::{
     Document, Documents, ForeignListError, Identity, Incarnation, Policies, RevocationList,
-    RevocationListError, Revocations,
+    RevocationListError, Revocations, SignedPolicy,
 };
 use tidings_membership::TopicRecord;
 use tokio::task::spawn_blocking;
@@ -168,7 +168,13 @@ pub(super) async fn store(path: &Path, bytes: Bytes) {
 
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::create_dir_all(path.with_file_name(""))?;
-    replace_file(path, bytes, 0o644)
+    // A policy may hold the secrets that sign tokens.
+    let mode = if path.ends_with(SignedPolicy::FILE) {
+        0o600
+    } else {
+        0o644
+    };
+    replace_file(path, bytes, mode)
 }
 
 /// Why the incarnation could not be determined. The node does not start then: with a number that it

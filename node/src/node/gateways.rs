@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use tidings_identity::{Incarnation, NodeId};
-use tidings_membership::{ClientListeners, ListenerWatch, Scope, Topic};
+use tidings_membership::{ClientListeners, ListenerWatch, Pattern, Scope, Topic};
 use tidings_transport::Guest;
 use tokio::sync::mpsc;
 
@@ -47,6 +47,21 @@ impl Node {
         scope: Option<&Scope>,
     ) -> Result<(), Denied> {
         access.sees(home, scope, &self.sessions().broker.counters)
+    }
+
+    /// Like [`may_see`](Self::may_see), for the members of these topics only. A
+    /// [user](crate::access::User) may see them without seeing the whole scope.
+    ///
+    /// # Errors
+    /// When the access does not allow it. The refusal is counted and logged.
+    pub fn may_see_members(
+        &self,
+        access: &Access,
+        home: &Scope,
+        scope: &Scope,
+        topics: &Pattern,
+    ) -> Result<(), Denied> {
+        access.sees_members(home, scope, topics, &self.sessions().broker.counters)
     }
 
     /// Checks that a client with this access, in the scope `home`, may publish in `scope`.

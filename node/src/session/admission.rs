@@ -42,7 +42,11 @@ impl SessionState {
         let mut is_single = false;
         if let Some(grant) = &self.grant {
             is_single |= grant.publish(topic)?;
+            if let Some(reply_to) = &message.reply_to {
+                grant.reply_to(reply_to)?;
+            }
             if keep.is_some() {
+                grant.store(topic)?;
                 self.require_publish(topic)?;
             }
         }

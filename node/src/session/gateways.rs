@@ -25,7 +25,7 @@ impl Session {
     /// When the permissions do not allow it. The refusal is counted and logged.
     pub fn may_ask(&self, subject: &Pattern) -> Result<(), BroadcastError> {
         match &self.state.grant {
-            Some(grant) => Ok(grant.publish_all(subject)?),
+            Some(grant) => Ok(grant.ask(subject)?),
             None => Ok(()),
         }
     }
@@ -37,7 +37,7 @@ impl Session {
     /// When the permissions do not allow it. The refusal is counted and logged.
     pub fn may_listen(&self, subject: &Pattern) -> Result<(), SubscribeError> {
         match &self.state.grant {
-            Some(grant) => Ok(grant.subscribe(subject, None)?),
+            Some(grant) => Ok(grant.listen(subject)?),
             None => Ok(()),
         }
     }

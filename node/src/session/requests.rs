@@ -276,7 +276,11 @@ impl Session {
         let node = &*state.node;
         let number = state.reply_inboxes.fetch_add(1, Relaxed);
         let client = state.inbox.get_or_init(|| node.next_member());
-        let topic = format!("{PREFIX}{client}.{number}");
+        let prefix = state
+            .access
+            .user()
+            .map_or(PREFIX, |user| user.inbox_prefix());
+        let topic = format!("{prefix}{client}.{number}");
         let topic = Topic::parse(&topic).expect("ids and numbers are tokens");
         let config = MailboxConfig {
             messages_max: answers_max,

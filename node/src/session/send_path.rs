@@ -119,6 +119,8 @@ impl SessionState {
         options: AssuredOptions,
         skips_itself: bool,
     ) -> Result<Assured, BroadcastError> {
+        let permit = self.access.begin_pending();
+        let permit = permit.map_err(|max| BroadcastError::TooManyAssured { max })?;
         self.admit(&message, false)?;
         let view = self.node.membership.view();
         let mut members = view.members(&self.routes.scope, &Pattern::from(&message.topic));
@@ -139,7 +141,7 @@ impl SessionState {
             assured.publish(&self.routes, publisher, &message, options, members, &view)?;
         self.settle(dispatch);
         let tracker = Arc::clone(&assured.tracker);
-        Ok(Assured::new(tracker, accepted, options))
+        Ok(Assured::new(tracker, accepted, options, permit))
     }
 
     /// Submits a job, through the same stages. Its receipt comes once it is stored.
@@ -152,6 +154,12 @@ impl SessionState {
         if is_inbox(&message.topic) {
             return Err(JobError::Invalid("a reply inbox takes no jobs"));
         }
+        if let Some(grant) = &self.grant {
+            grant.submit(&message.topic)?;
+            if options.due.is_some() || options.schedule.is_some() {
+                grant.store(&message.topic)?;
+            }
+        }
         let jobs = &self.node.features.jobs;
         let room = jobs.make_room(&message, options, self.node.clock.unix())?;
         self.require_publish(&message.topic)?;
@@ -160,6 +168,13 @@ impl SessionState {
         message.headers.remove_claims_of_client();
         let sender = self.sender.load();
         let submitter = (self.id.number(), &self.routes.scope, &**sender);
+        // With shared serial keys, one user could hold up the jobs of another.
+        let of_user = self.access.user().zip(options.serial.as_ref());
+        let of_user = of_user.map(|(user, key)| SubmitOptions {
+            serial: Some(format!("{}/{key}", user.identity())),
+            ..options.clone()
+        });
+        let options = of_user.as_ref().unwrap_or(options);
         Ok(jobs.submit(submitter, message, options, room))
     }
 

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_membership::Topic;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 
 use super::{Session, SessionState};
 use crate::core::access::grant::Grant;
@@ -13,7 +15,7 @@ use crate::core::routing::routes::Routes;
 use crate::features::claims::ticket::Name;
 use crate::features::everywhere::everywhere;
 use crate::features::streams::directory::FoundStream;
-use crate::features::streams::following::Following;
+use crate::features::streams::following::{Followed, Following};
 use crate::features::streams::local_streams::LocalStreams;
 use crate::features::streams::naming::NamedStreamOptions;
 use crate::features::streams::remote_stream::RemoteStream;
@@ -155,6 +157,7 @@ impl Session {
         let after = after.cloned();
         async move {
             state.check_name_reader(&name.topic)?;
+            let _permit = state.begin_reading()?;
             let node = &state.node;
             Arc::clone(node).joined().await;
             let search = node.naming.directory.find(&name, after.as_ref(), wait);
@@ -164,7 +167,12 @@ impl Session {
                 .await
                 .ok_or(FollowError::Ended)?;
             state.check_name_reader(&name.topic)?;
-            found.ok_or(FollowError::NoSuchName { name: name.topic })
+            let mut found = found.ok_or(FollowError::NoSuchName { name: name.topic })?;
+            // The view may lag behind a writer that has just told the caller of the end.
+            if wait.is_zero() && !found.has_ended {
+                found.has_ended = state.has_stream_ended(&found.id).await;
+            }
+            Ok(found)
         }
     }
 
@@ -183,6 +191,7 @@ impl Session {
         async move {
             let name = id.name().ok_or(FollowError::Unnamed)?;
             state.check_name_reader(name)?;
+            let _permit = state.begin_reading()?;
             if let Some(grant) = &state.grant {
                 grant.publish_all(&name.into())?;
             }
@@ -212,6 +221,11 @@ impl Session {
 }
 
 impl SessionState {
+    fn begin_reading(&self) -> Result<Option<OwnedSemaphorePermit>, FollowError> {
+        let permit = self.access.begin_pending();
+        permit.map_err(|max| FollowError::TooManyOfUser { max })
+    }
+
     /// Follows the output of a job. The caller has checked the right to see the job.
     #[cfg(feature = "jobs")]
     pub(super) fn follow_unchecked(
@@ -230,7 +244,25 @@ impl SessionState {
     ) -> Result<Following, FollowError> {
         let node = &self.node;
         let remote = || RemoteStream::new(&node.features.feeds, node.membership.node_views());
-        Following::open(Arc::<Self>::clone(self), id, from, needs_permission, remote)
+        Following::open(
+            Arc::<Self>::clone(self),
+            id,
+            from,
+            needs_permission,
+            self.begin_reading()?,
+            remote,
+        )
+    }
+
+    /// Asks the stream's node, by reading beyond all chunks. Returns false if that node does not answer.
+    async fn has_stream_ended(self: &Arc<Self>, id: &StreamId) -> bool {
+        let Ok(mut following) = self.open_following(id, u64::MAX, true) else {
+            return false;
+        };
+        matches!(
+            timeout(END_WAIT, following.so_far()).await,
+            Ok(Ok(Some(Followed::End(_))))
+        )
     }
 
     fn check_name_reader(&self, name: &Topic) -> Result<(), FollowError> {
@@ -274,3 +306,5 @@ impl StreamSession for SessionState {
 
 /// Long enough for a peer that has just crashed to be considered down.
 const LABEL_WAIT: Duration = Duration::from_secs(3);
+/// During an outage, a search answers from the view after this time.
+const END_WAIT: Duration = Duration::from_secs(1);

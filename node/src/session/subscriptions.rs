@@ -365,7 +365,9 @@ impl SessionState {
             return Err(SubscribeError::TooMany { max });
         }
         let sum = *bytes + MembershipQuota::bytes_of(&self.routes.scope, pattern, profile);
-        let max = limits.membership_bytes_per_session_max.get();
+        let max = self
+            .access
+            .membership_bytes_max(limits.membership_bytes_per_session_max.get());
         if sum > max {
             return Err(SubscribeError::TooManyBytes { bytes: sum, max });
         }
@@ -510,7 +512,9 @@ impl SessionState {
             after += MembershipQuota::bytes_of(scope, pattern, &profile);
         }
         let bytes = subscriptions.share.bytes() + after - before;
-        let max = limits.membership_bytes_per_session_max.get();
+        let max = self
+            .access
+            .membership_bytes_max(limits.membership_bytes_per_session_max.get());
         if after > before && bytes > max {
             return Err(PresenceError::TooManyBytes { bytes, max });
         }

@@ -2,6 +2,7 @@ use tidings_membership::{Pattern, Topic};
 
 use super::permissions::{Denied, Rules, SubscribeRule, Visibility};
 use super::rights::{Right, Rights};
+use super::user::{self, User};
 use crate::core::pattern_tree::PatternTree;
 
 /// Permissions in a form that checks messages quickly, however many rules there are.
@@ -13,6 +14,9 @@ pub(super) struct CompiledPermissions {
     publish: PatternTree<bool>,
     /// The denied parts of wider subscriptions. Messages in them are not delivered.
     receive_deny: PatternTree<Vec<SubscribeRule>>,
+    user: Option<User>,
+    /// Whether the user may see the members of the topics to which it may subscribe.
+    shows_members: bool,
 }
 
 /// The topics or the job on which an operation acts.
@@ -44,7 +48,28 @@ impl CompiledPermissions {
             receive_deny,
             work: rights.work_rules(),
             rights,
+            user: None,
+            shows_members: false,
         }
+    }
+
+    /// Like [`new`](Self::new), with the restrictions of a user if there is one.
+    pub(super) fn with_user(mut rights: Rights, user: Option<&User>) -> Self {
+        let Some(user) = user else {
+            return Self::new(rights);
+        };
+        let shows_members = rights.permissions.sight != Visibility::Nothing;
+        user::restrict(&mut rights);
+        Self {
+            user: Some(user.clone()),
+            shows_members,
+            ..Self::new(rights)
+        }
+    }
+
+    /// Returns the user, if these are a user's permissions and their patterns do not apply to the subject.
+    fn restricted_user(&self, subject: &str) -> Option<&User> {
+        self.user.as_ref().filter(|_| user::is_reserved(subject))
     }
 
     /// Checks for one right of each group. Without a target, it skips the rights that depend on one.
@@ -53,7 +78,14 @@ impl CompiledPermissions {
         needs: &[&[Right]],
         target: Option<Target<'_>>,
     ) -> Result<(), Denied> {
-        let is_missing = |group: &&&[Right]| !group.iter().any(|right| self.has(*right, target));
+        let is_missing = |group: &&&[Right]| {
+            // Users who share a topic do not share their jobs on it.
+            let is_private = self.user.is_some() && group.contains(&Right::Submitter);
+            let counts = |right: Right| !is_private || right != Right::Subscribe;
+            !group
+                .iter()
+                .any(|right| counts(*right) && self.has(*right, target))
+        };
         let Some(missing) = needs.iter().find(is_missing) else {
             return Ok(());
         };
@@ -62,7 +94,7 @@ impl CompiledPermissions {
             Right::Work if self.rights.work.is_some() => Denied::Work,
             Right::Subscribe | Right::Work => Denied::Subscribe,
             Right::Describe => Denied::Describe,
-            Right::ViewScope | Right::ViewEverything => Denied::See,
+            Right::ViewScope | Right::ViewEverything | Right::ViewMembers => Denied::See,
             Right::Operate => Denied::Operate,
         })
     }
@@ -78,7 +110,37 @@ impl CompiledPermissions {
             Right::ViewScope => permissions.sight >= Visibility::Scope,
             Right::ViewEverything => permissions.sight == Visibility::Everything,
             Right::Operate => self.rights.may_operate(),
+            Right::ViewMembers => {
+                self.shows_members && target.is_none_or(|on| self.receives_all(on.topics))
+            }
         }
+    }
+
+    /// Returns whether a subscription to this pattern is allowed, and has no denied part. A leading
+    /// wildcard has one, because it matches reserved subjects.
+    fn receives_all(&self, pattern: &Pattern) -> bool {
+        let mut deny = self.rights.permissions.subscribe.deny.iter();
+        self.subscribes(pattern, None)
+            && !pattern.as_str().starts_with(['*', '>'])
+            && !deny.any(|rule| rule.denies_to(None) && rule.pattern.overlaps(pattern))
+    }
+
+    /// Returns whether a user may send the node this request. It needs no entry in `allow`, because
+    /// each request also checks the rights for its topic.
+    pub(super) fn lets_user_ask(&self, subject: &Pattern) -> bool {
+        let mut deny = self.rights.permissions.publish.deny.iter();
+        self.is_service_for_user(subject) && !deny.any(|rule| rule.overlaps(subject))
+    }
+
+    /// Like [`lets_user_ask`](Self::lets_user_ask), for the node's reports.
+    pub(super) fn lets_user_listen(&self, subject: &Pattern) -> bool {
+        let mut deny = self.rights.permissions.subscribe.deny.iter();
+        self.is_service_for_user(subject)
+            && !deny.any(|rule| rule.denies_to(None) && rule.pattern.overlaps(subject))
+    }
+
+    fn is_service_for_user(&self, subject: &Pattern) -> bool {
+        self.user.is_some() && subject.as_str().starts_with("$TIDINGS.")
     }
 
     /// Returns whether a worker may have this pattern. It still gets no jobs of its denied parts.
@@ -95,7 +157,7 @@ impl CompiledPermissions {
             is_allowed |= *allows;
             is_denied |= !*allows;
         });
-        is_allowed && !is_denied
+        is_allowed && !is_denied && self.restricted_user(topic.as_str()).is_none()
     }
 
     /// Returns whether messages may be published on every topic that the pattern matches.
@@ -104,20 +166,27 @@ impl CompiledPermissions {
         let allowed = allow
             .as_ref()
             .is_none_or(|allow| allow.iter().any(|rule| rule.covers(pattern)));
-        allowed && !deny.iter().any(|rule| rule.overlaps(pattern))
+        allowed
+            && !deny.iter().any(|rule| rule.overlaps(pattern))
+            && self.restricted_user(pattern.as_str()).is_none()
     }
 
     /// Returns whether a subscription to this pattern is allowed, in this
     /// queue group if one is given.
     pub(super) fn subscribes(&self, pattern: &Pattern, queue: Option<&str>) -> bool {
+        if let Some(user) = self.restricted_user(pattern.as_str()) {
+            return queue.is_none() && user.owns_inbox(pattern.as_str());
+        }
+        // A member of a queue group takes messages away from the other members.
+        let needs_named_group = self.user.is_some() && queue.is_some();
         let Rules { allow, deny } = &self.rights.permissions.subscribe;
-        let allowed = allow.as_ref().is_none_or(|allow| {
+        let allowed = allow.as_ref().map_or(!needs_named_group, |allow| {
             let covering = allow.iter().filter(|rule| rule.pattern.covers(pattern));
             let (groups, plain): (Vec<_>, Vec<_>) = covering.partition(|rule| rule.queue.is_some());
             match queue {
                 // If some of the covering rules name queue groups, only those groups are allowed.
                 Some(queue) if !groups.is_empty() => groups.iter().any(|rule| rule.has(queue)),
-                _ => !plain.is_empty(),
+                _ => !plain.is_empty() && !needs_named_group,
             }
         });
         if !allowed || deny.is_empty() {
@@ -131,6 +200,9 @@ impl CompiledPermissions {
     /// Returns whether a message on this topic may be delivered to an allowed subscription, in this
     /// queue group if one is given.
     pub(super) fn receives(&self, topic: &Topic, queue: Option<&str>) -> bool {
+        if let Some(user) = self.restricted_user(topic.as_str()) {
+            return user.owns_inbox(topic.as_str());
+        }
         let mut receives = true;
         let denies = |rules: &Vec<SubscribeRule>| rules.iter().any(|rule| rule.denies_to(queue));
         let found = &mut |rules: &Vec<_>| receives &= !denies(rules);

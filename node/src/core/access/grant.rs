@@ -77,6 +77,47 @@ impl Grant {
         self.check(publishes, counter, Denied::Publish, pattern.as_str())
     }
 
+    /// Checks whether the session may name this reply topic. A user could otherwise make a responder
+    /// publish for it, with the responder's rights and identity.
+    pub(crate) fn reply_to(&self, topic: &Topic) -> Result<(), Denied> {
+        let user = self.access.user();
+        let is_allowed = user.is_none_or(|user| user.owns_inbox(topic.as_str()));
+        let counter = &self.counters.denied_publish;
+        self.check(is_allowed, counter, Denied::ReplyTo, topic.as_str())
+    }
+
+    /// Checks whether the session may submit jobs at all.
+    #[cfg(feature = "jobs")]
+    pub(crate) fn submit(&self, topic: &Topic) -> Result<(), Denied> {
+        let rules = self.access.rules();
+        let submits = rules.is_none_or(|rules| rules.rights.submit != Some(false));
+        let counter = &self.counters.denied_publish;
+        self.check(submits, counter, Denied::Submit, topic.as_str())
+    }
+
+    /// Checks whether the session may keep a message, or delay or schedule a job.
+    pub(crate) fn store(&self, topic: &Topic) -> Result<(), Denied> {
+        let is_trusted = self.access.user().is_none();
+        let counter = &self.counters.denied_publish;
+        self.check(is_trusted, counter, Denied::Store, topic.as_str())
+    }
+
+    /// Checks whether the session may send the node a request with this subject.
+    pub(crate) fn ask(&self, subject: &Pattern) -> Result<(), Denied> {
+        match self.access.rules() {
+            Some(rules) if rules.lets_user_ask(subject) => Ok(()),
+            _ => self.publish_all(subject),
+        }
+    }
+
+    /// Checks whether the session may listen to the node's reports on this subject.
+    pub(crate) fn listen(&self, subject: &Pattern) -> Result<(), Denied> {
+        match self.access.rules() {
+            Some(rules) if rules.lets_user_listen(subject) => Ok(()),
+            _ => self.subscribe(subject, None),
+        }
+    }
+
     /// Checks whether the session may subscribe to this pattern, in this
     /// queue group if one is given.
     pub(crate) fn subscribe(&self, pattern: &Pattern, queue: Option<&str>) -> Result<(), Denied> {

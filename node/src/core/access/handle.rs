@@ -6,13 +6,15 @@ use std::sync::{Arc, Weak};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use tidings_identity::NodeId;
-use tidings_membership::{AgentName, Scope, Topic};
+use tidings_membership::{AgentName, Pattern, Scope, Topic};
+use tokio::sync::OwnedSemaphorePermit;
 use tracing::field::display;
 use tracing::info;
 
 use super::compiled_permissions::{CompiledPermissions, Target};
 use super::permissions::{Denied, Permissions, Visibility};
 use super::rights::{Right, Rights};
+use super::user::{MEMBERSHIP_BYTES_MAX, User};
 use crate::core::message::sender::Sender;
 use crate::core::registry::OpenError;
 use crate::core::stats::Counters;
@@ -55,6 +57,7 @@ struct AccessState {
     /// None allows everything.
     rules: Option<ArcSwap<CompiledPermissions>>,
     holders: Mutex<Holders>,
+    user: Option<User>,
 }
 
 #[derive(Debug, Default)]
@@ -92,22 +95,29 @@ impl Access {
 
     /// Like [`new`](Self::new), with separate rights to work on jobs and to operate the node.
     pub fn with_rights(name: &str, rights: Rights) -> Self {
-        Self::of(name, Some(rights))
+        Self::of(name, Some(rights), None)
+    }
+
+    /// Creates an access with these rights, within the restrictions of a [`User`].
+    pub fn of_user(user: &User, rights: Rights) -> Self {
+        Self::of(user.identity(), Some(rights), Some(user))
     }
 
     /// Creates an identity that may do everything until its access is [withdrawn](Self::withdraw).
     /// Its permissions cannot be changed, and checking them costs nothing.
     pub fn everything(name: &str) -> Self {
-        Self::of(name, None)
+        Self::of(name, None, None)
     }
 
-    fn of(name: &str, rights: Option<Rights>) -> Self {
-        let rules = rights.map(|rights| ArcSwap::from_pointee(CompiledPermissions::new(rights)));
+    fn of(name: &str, rights: Option<Rights>, user: Option<&User>) -> Self {
+        let rules = rights
+            .map(|rights| ArcSwap::from_pointee(CompiledPermissions::with_user(rights, user)));
         Self(Some(Arc::new(AccessState {
             name: name.into(),
             role: Mutex::default(),
             rules,
             holders: Mutex::default(),
+            user: user.cloned(),
         })))
     }
 
@@ -131,7 +141,10 @@ impl Access {
     pub fn change_rights(&self, rights: Rights) {
         let Some(identity) = &self.0 else { return };
         let Some(rules) = &identity.rules else { return };
-        rules.store(Arc::new(CompiledPermissions::new(rights)));
+        rules.store(Arc::new(CompiledPermissions::with_user(
+            rights,
+            self.user(),
+        )));
         for holder in identity.holders() {
             holder.review();
         }
@@ -198,6 +211,28 @@ impl Access {
         self.0.as_ref().map_or("", |identity| &identity.name)
     }
 
+    /// Returns the user, if this is the [access of one](Self::of_user).
+    pub fn user(&self) -> Option<&User> {
+        self.0.as_ref()?.user.as_ref()
+    }
+
+    /// Counts an operation of a user that occupies a pool of the node, until the permit is dropped.
+    /// Other identities need no permit. The error is the limit.
+    pub(crate) fn begin_pending(&self) -> Result<Option<OwnedSemaphorePermit>, usize> {
+        self.user().map(User::begin_pending).transpose()
+    }
+
+    /// Returns the bytes that the memberships of one session may have, if the node allows `max`.
+    pub(crate) fn membership_bytes_max(&self, max: usize) -> usize {
+        self.user().map_or(max, |_| max.min(MEMBERSHIP_BYTES_MAX))
+    }
+
+    /// Returns whether a session with this access is open. The default access does not count its sessions.
+    pub fn has_sessions(&self) -> bool {
+        let identity = self.0.as_ref();
+        identity.is_some_and(|identity| !identity.holders.lock().open.is_empty())
+    }
+
     /// Reserves a slot for one more session. The caller has to [fill](SessionSlot::fill) it. The
     /// default access needs no slots and returns none.
     pub(crate) fn reserve_slot(&self) -> Result<Option<SessionSlot>, OpenError> {
@@ -210,10 +245,13 @@ impl Access {
         if holders.withdrawn {
             return Err(OpenError::Withdrawn);
         }
-        if let Some(max) = max
-            && holders.open.len() >= max.get()
-        {
-            return Err(OpenError::TooManyOfIdentity { max: max.get() });
+        let max = max.map_or(usize::MAX, |max| max.get());
+        let is_within_limit = match &identity.user {
+            Some(user) => user.add_session(max),
+            None => holders.open.len() < max,
+        };
+        if !is_within_limit {
+            return Err(OpenError::TooManyOfIdentity { max });
         }
         holders.last += 1;
         let number = holders.last;
@@ -247,6 +285,9 @@ impl SessionSlot {
 impl Drop for SessionSlot {
     fn drop(&mut self) {
         self.identity.holders.lock().open.remove(&self.number);
+        if let Some(user) = &self.identity.user {
+            user.remove_session();
+        }
     }
 }
 
@@ -263,7 +304,9 @@ impl Access {
             return Ok(());
         };
         let counter = match denied {
-            Denied::Publish | Denied::Scope => &counters.denied_publish,
+            Denied::Publish | Denied::Scope | Denied::ReplyTo | Denied::Submit | Denied::Store => {
+                &counters.denied_publish
+            }
             Denied::Subscribe | Denied::Work => &counters.denied_subscribe,
             Denied::See | Denied::Describe | Denied::Operate => &counters.denied_view,
         };
@@ -292,6 +335,25 @@ impl Access {
             Visibility::Scope => scope == Some(home),
             Visibility::Nothing => false,
         };
+        self.check(is_shown, &counters.denied_view, Denied::See)
+    }
+
+    /// Like [`sees`](Self::sees), for the members of these topics only.
+    pub(crate) fn sees_members(
+        &self,
+        home: &Scope,
+        scope: &Scope,
+        topics: &Pattern,
+        counters: &Counters,
+    ) -> Result<(), Denied> {
+        if self.user().is_none() {
+            return self.sees(home, Some(scope), counters);
+        }
+        let target = Target {
+            topics,
+            is_own_job: false,
+        };
+        let is_shown = scope == home && self.permits(&[&[Right::ViewMembers]], target).is_ok();
         self.check(is_shown, &counters.denied_view, Denied::See)
     }
 

@@ -216,4 +216,13 @@ pub enum Denied {
     /// Operating the node.
     #[error("this identity may not operate the node")]
     Operate,
+    /// Asking for replies on a topic that is not one of the user's inboxes.
+    #[error("this identity may not ask for replies outside its own inbox")]
+    ReplyTo,
+    /// Submitting any job.
+    #[error("this identity may not submit jobs; for signed tokens, set `submit_jobs` in their key")]
+    Submit,
+    /// Storing something that would outlast a user's token.
+    #[error("this identity may not keep messages, or delay or schedule jobs")]
+    Store,
 }

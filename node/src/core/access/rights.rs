@@ -23,6 +23,9 @@ pub struct Rights {
     pub work: Option<Rules<Pattern>>,
     /// Whether the identity may drain the node. By default it may if it sees everything.
     pub operate: Option<bool>,
+    /// Whether a session may submit jobs on the topics on which it may publish. By default it may,
+    /// unless it belongs to a [user](crate::access::User).
+    pub submit: Option<bool>,
 }
 
 /// A right that an [operation](crate::access::Operation) can need.
@@ -45,6 +48,8 @@ pub enum Right {
     ViewEverything,
     /// Operating the node.
     Operate,
+    /// Being a [user](crate::access::User) who may see the members of the operation's topic.
+    ViewMembers,
 }
 
 impl Rights {
@@ -74,6 +79,7 @@ impl From<Permissions> for Rights {
             permissions,
             work: None,
             operate: None,
+            submit: None,
         }
     }
 }

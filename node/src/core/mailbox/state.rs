@@ -34,6 +34,7 @@ pub(super) struct State {
     /// The task that waits for something to take, or for the end.
     pub(super) receiver: Option<Waker>,
     pub(super) backpressure: Backpressure,
+    pub(super) may_slow_publishers: bool,
     /// The number of other mailboxes that the last message went to.
     pub(super) siblings: usize,
     pub(super) last_taken: Option<LastTaken>,
@@ -50,6 +51,7 @@ impl State {
             undelivered: Undelivered::new(),
             receiver: None,
             backpressure: Backpressure::default(),
+            may_slow_publishers: true,
             siblings: 0,
             last_taken: None,
         }
@@ -66,7 +68,9 @@ impl State {
         // A mailbox that drops the oldest never asks publishers to wait: its subscriber wants the
         // latest messages.
         let wants_all = config.overflow != Overflow::DropOldest;
-        wants_all && self.backpressure.pushed(self.fill(config), Instant::now)
+        wants_all
+            && self.may_slow_publishers
+            && self.backpressure.pushed(self.fill(config), Instant::now)
     }
 
     pub(super) fn batch_bytes_max(&self, config: &MailboxConfig, queues: usize) -> usize {

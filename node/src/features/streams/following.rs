@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_membership::Scope;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::StreamSession;
 use super::chunk_log::{StreamEnd, StreamSlice};
@@ -53,6 +54,7 @@ pub struct Following {
     end: Option<StreamEnd>,
     /// None if the stream is on this node.
     remote: Option<Box<RemoteStream>>,
+    _user_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Following {
@@ -61,6 +63,7 @@ impl Following {
         id: &StreamId,
         from: u64,
         needs_permission: bool,
+        user_permit: Option<OwnedSemaphorePermit>,
         remote: impl FnOnce() -> Result<RemoteStream, FollowError>,
     ) -> Result<Self, FollowError> {
         if needs_permission {
@@ -82,6 +85,7 @@ impl Following {
             confirms_manually: false,
             chunks: VecDeque::new(),
             end: is_gone.then_some(StreamEnd::Aborted),
+            _user_permit: user_permit,
             remote: match is_here {
                 true => None,
                 false => Some(Box::new(remote()?)),
@@ -209,6 +213,10 @@ impl Following {
                 slice.ok_or_else(|| read.no_such_stream())?
             }
         };
+        // The permission may have ended during the wait.
+        if self.needs_permission {
+            check_permission(&*self.session, &self.id)?;
+        }
         let StreamSlice { at, chunks, end } = slice;
         let from = std::mem::replace(&mut self.next, at);
         (self.chunks, self.end) = (chunks.into(), end);

@@ -110,6 +110,12 @@ pub enum FollowError {
     /// The stream cannot be stopped, because it has no name.
     #[error("only a stream with a name can be stopped")]
     Unnamed,
+    /// A [user](crate::access::User) has reached its own limit.
+    #[error("this user already waits for {max} streams and assured messages, which is the limit")]
+    TooManyOfUser {
+        /// The limit.
+        max: usize,
+    },
 }
 
 impl FollowError {
@@ -121,7 +127,7 @@ impl FollowError {
             }
             Self::InvalidName | Self::Unnamed => "invalid",
             Self::Unreachable { .. } => "unreachable",
-            Self::TooMany { .. } => "busy",
+            Self::TooMany { .. } | Self::TooManyOfUser { .. } => "busy",
             Self::Denied(_) => "denied",
             Self::Ended => "ended",
         }
