@@ -28,6 +28,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 use tidings::Identity;
 use tidings::config::{ConfigError, LinkOptions};
+use tidings_servers::auth::TokenKeysConfig;
 use tidings_servers::{Config, gateway};
 
 use convert::convert;
@@ -93,6 +94,7 @@ pub(crate) struct Settings {
     pub(crate) link_options: LinkOptions,
     /// The node's identity, if the configuration names a TLS directory.
     pub(crate) identity: Option<Identity>,
+    pub(crate) token_keys: TokenKeysConfig,
     /// Variables that begin with `TIDINGS_` and set nothing, each with the one that was
     /// probably meant. They are not an error, because other programs may use such names.
     pub(crate) unknown_variables: Vec<String>,
@@ -136,17 +138,21 @@ impl SettingsArgs {
     fn load_with(&self, environment: BTreeMap<OsString, OsString>) -> anyhow::Result<Settings> {
         let (variables, unknown_variables) = environment::read(environment.clone())?;
         let file = self.config.as_deref().map(file::read).transpose()?;
-        let (file, access) = file.unzip();
+        let (file, access, token_keys) = match file {
+            Some((layer, access, keys)) => (Some(layer), access, keys),
+            None => Default::default(),
+        };
         let layers = file.into_iter().chain(variables).chain(self.flags()?);
         let mut layers: Vec<_> = layers.collect();
         layers.splice(..0, open_telemetry::read(&environment, &layers));
         host_names::resolve(&mut layers, host_names::system_lookup)?;
         let (mut config, link_options, identity) = combine(layers)?;
-        config.access = access.unwrap_or_default();
+        config.access = access;
         Ok(Settings {
             config,
             link_options,
             identity,
+            token_keys,
             unknown_variables,
         })
     }

@@ -1,4 +1,4 @@
-//! Authenticates clients and HTTP callers by password, token or key.
+//! Authenticates clients and HTTP callers by password, token, key or signed token.
 //!
 //! This module only finds out who a client is. The library decides what the
 //! client may do, by the [`Access`] with which a gateway opens its session.
@@ -13,12 +13,14 @@ mod nkey;
 mod secret;
 mod short_rules;
 mod submitter;
+mod tokens;
 mod warnings;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::available_parallelism;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -39,6 +41,12 @@ use index::{Identity, IdentityIndex};
 pub use nkey::UserKeyError;
 pub use secret::{SecretError, hash_password, hash_token};
 pub(crate) use submitter::Submitter;
+pub(crate) use tokens::error::TokenError;
+#[cfg(any(test, fuzzing))]
+pub use tokens::fuzzing;
+pub use tokens::keys::{TokenKeyConfig, TokenKeyError, TokenKeys, TokenKeysConfig};
+pub(crate) use tokens::logins::{AcceptedToken, CHECK_INTERVAL, Login, LoginKind, Logins};
+use tokens::rules::TokenRules;
 
 /// The identities that may connect to a node. Clones share them.
 ///
@@ -64,18 +72,40 @@ struct Shared {
     /// The random key of the HMAC by which a password that was checked before is recognised.
     key: hmac::Key,
     failures: AtomicU64,
+    logins: Arc<Logins>,
 }
 
 /// The rules that the identities are made from.
 #[derive(Debug, Clone, Default)]
 struct Sources {
     settings: IdentitiesConfig,
+    settings_keys: TokenKeys,
     policy: Option<Policy>,
+    policy_keys: TokenKeys,
     /// The version of the last policy that the node has applied, or has failed to apply.
     policy_version: Option<u64>,
     needs_policy: bool,
     /// The scope of roles that name none, if it is known.
     home: Option<Scope>,
+}
+
+impl Sources {
+    fn token_rules(&self, index: &IdentityIndex) -> TokenRules {
+        let (keys, roles) = match &self.policy {
+            Some(policy) => (
+                merge::token_keys(policy, &self.policy_keys, &self.settings_keys),
+                merge::user_roles(policy, &self.settings),
+            ),
+            None if self.needs_policy => return TokenRules::default(),
+            None => (self.settings_keys.clone(), self.settings.roles.clone()),
+        };
+        TokenRules {
+            keys,
+            roles,
+            identities: index.names(),
+            home: self.home.clone(),
+        }
+    }
 }
 
 /// An authenticated client.
@@ -87,6 +117,8 @@ pub(crate) struct AuthenticatedClient {
     pub(crate) access: Access,
     /// True if the node has no identities. The client may then choose any scope.
     pub(crate) is_open_access: bool,
+    /// Set if the client has shown a signed token.
+    pub(crate) token: Option<AcceptedToken>,
 }
 
 /// The client could not be authenticated.
@@ -97,6 +129,8 @@ pub(crate) enum NotAuthenticated {
     Credentials,
     #[error("this node serves nobody until it knows the policy of its cluster")]
     NoPolicy,
+    #[error(transparent)]
+    Token(#[from] TokenError),
 }
 
 impl Identities {
@@ -122,6 +156,22 @@ impl Identities {
         self.change(|sources| sources.settings = config.clone())
     }
 
+    /// Like [`replace`](Self::replace), and also replaces the node's own keys for signed tokens. Users whose
+    /// key is gone are disconnected. A node with keys admits nobody without credentials.
+    ///
+    /// # Errors
+    /// As [`replace`](Self::replace).
+    pub fn replace_with_keys(
+        &self,
+        config: &IdentitiesConfig,
+        keys: TokenKeys,
+    ) -> Result<(), IdentitiesError> {
+        self.change(|sources| {
+            sources.settings = config.clone();
+            sources.settings_keys = keys;
+        })
+    }
+
     /// Records the scope of roles that name none. Their sessions then continue if the role begins to
     /// name this scope, as each role of a policy does.
     pub(crate) fn set_home(&self, home: &Scope) {
@@ -129,9 +179,16 @@ impl Identities {
         let _ = self.change(|sources| sources.home = Some(home.clone()));
     }
 
-    /// Adds the identities of a policy, in place of those of the former one.
-    pub(crate) fn apply_policy(&self, policy: Policy) -> Result<(), IdentitiesError> {
-        self.change(|sources| sources.policy = Some(policy))
+    /// Adds the identities and keys of a policy, in place of those of the former one.
+    pub(crate) fn apply_policy(
+        &self,
+        policy: Policy,
+        keys: TokenKeys,
+    ) -> Result<(), IdentitiesError> {
+        self.change(|sources| {
+            sources.policy = Some(policy);
+            sources.policy_keys = keys;
+        })
     }
 
     /// Refuses everybody for as long as no policy is applied.
@@ -170,9 +227,16 @@ impl Identities {
     /// Returns the warnings about the roles in force.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let sources = self.shared.sources.lock();
+        let keys = TokenKeys([&sources.policy_keys.0[..], &sources.settings_keys.0].concat());
         match &sources.policy {
-            Some(policy) => merge::with_local_roles(policy, &sources.settings).warnings(),
-            None => sources.settings.warnings(),
+            Some(policy) => {
+                let mut merged = merge::with_local_roles(policy, &sources.settings);
+                merged
+                    .identities
+                    .extend_from_slice(&sources.settings.identities);
+                merged.warnings_with_keys(&keys)
+            }
+            None => sources.settings.warnings_with_keys(&keys),
         }
     }
 
@@ -194,6 +258,12 @@ impl Identities {
             None => of_settings,
         };
         index.home.clone_from(&sources.home);
+        let token_rules = sources.token_rules(&index);
+        if !token_rules.keys.0.is_empty() {
+            index.has_token_keys = true;
+            index.open_access = None;
+        }
+        shared.logins.set_rules(token_rules);
         let of_policy = sources.policy.iter().map(|policy| &policy.access);
         let configs = of_policy.chain([&sources.settings]);
         let rates = configs.flat_map(IdentitiesConfig::rate_rules);
@@ -247,10 +317,53 @@ impl Identities {
         first.unwrap_or(ClientCredentials::Nothing)
     }
 
-    /// Authenticates a client that connects from this address. It
+    pub(crate) fn logins(&self) -> &Arc<Logins> {
+        &self.shared.logins
+    }
+
+    pub(crate) fn has_token_keys(&self) -> bool {
+        self.shared.index.load().has_token_keys
+    }
+
+    /// Whether the node would check this token with its keys.
+    pub(crate) fn is_signed(&self, token: &str) -> bool {
+        self.shared.index.load().is_signed(token)
+    }
+
+    /// Authenticates a user or a configured identity at this Unix time. The caller must set a time limit.
+    ///
+    /// A refused signed token delays nobody: signatures cannot be guessed, and many users may share
+    /// the address of a proxy.
+    pub(crate) async fn admit(
+        &self,
+        credentials: ClientCredentials<'_>,
+        from: IpAddr,
+        kind: LoginKind,
+        now: Duration,
+    ) -> Result<AuthenticatedClient, NotAuthenticated> {
+        let token = match credentials {
+            ClientCredentials::Token(token) if self.is_signed(token) => token,
+            _ => return self.authenticate(credentials, from).await,
+        };
+        let token = self
+            .logins()
+            .log_in(token, kind, now)
+            .inspect_err(|error| {
+                self.shared.failures.fetch_add(1, Relaxed);
+                info!(%from, %error, "refused a signed token");
+            })?;
+        Ok(AuthenticatedClient {
+            scope: token.login.scope.clone(),
+            access: token.login.access.clone(),
+            is_open_access: false,
+            token: Some(token),
+        })
+    }
+
+    /// Authenticates a configured identity that connects from this address. It
     /// takes as long for unknown identities as for known ones, and
     /// longer after each failure. The caller must set a time limit.
-    pub(crate) async fn authenticate(
+    async fn authenticate(
         &self,
         credentials: ClientCredentials<'_>,
         from: IpAddr,
@@ -261,6 +374,7 @@ impl Identities {
                 scope: None,
                 access: access.clone(),
                 is_open_access: true,
+                token: None,
             });
         }
         if index.is_empty() {
@@ -281,6 +395,7 @@ impl Identities {
             scope: identity.scope.clone(),
             access: identity.access.clone(),
             is_open_access: false,
+            token: None,
         })
     }
 
@@ -356,6 +471,7 @@ impl Default for Identities {
             check_slots: Arc::new(Semaphore::new((cores / 2).clamp(1, CHECKS_MAX))),
             key,
             failures: AtomicU64::new(0),
+            logins: Arc::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -617,7 +733,9 @@ mod tests {
                 access: rules,
                 ..Policy::default()
             };
-            identities.apply_policy(policy).unwrap();
+            identities
+                .apply_policy(policy, TokenKeys::default())
+                .unwrap();
             assert_eq!(access.is_withdrawn(), is_withdrawn, "{home}");
         }
     }

@@ -113,6 +113,7 @@ impl Gateway {
     ) -> Result<Self, TlsError> {
         let tls = Tls::load(&config.tls)?;
         let slots = descriptors::client_slots(node.config().limits.sessions_max.get());
+        config.identities.logins().start_expiring(node);
         let clients = Clients::new(node, config, listens);
         node.spawn(clients.clone().follow());
         Ok(Self(Arc::new(GatewayContext {

@@ -30,6 +30,7 @@ mod stall_timeout;
 mod state;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod web_page;
 
 use std::sync::Arc;
@@ -112,6 +113,7 @@ pub(crate) fn serve_all(
         // The first call starts the counting.
         node.usage();
     }
+    config.identities.logins().start_expiring(node);
     let state = HttpState {
         node: node.clone(),
         mcp: Mcp::new(node, config.mcp, &publishers, &watchers, &builder),

@@ -10,7 +10,7 @@ use tidings::policy::SignedPolicy;
 use tokio::task::spawn_blocking;
 use tracing::{error, info, warn};
 
-use crate::auth::{Identities, Policy};
+use crate::auth::{Identities, Policy, TokenKeyConfig, TokenKeysConfig};
 
 /// Whether a node needs the cluster's policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +52,34 @@ impl ShownPolicy {
             cluster: signed.cluster().to_string(),
             version: signed.version(),
             rules,
+        })
+    }
+}
+
+/// A policy with its token keys, for people to read.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Policy")]
+#[non_exhaustive]
+pub struct ShownPolicyWithKeys {
+    /// Everything but the keys.
+    #[serde(flatten)]
+    pub policy: ShownPolicy,
+    /// The keys for signed tokens. Each secret is replaced by `hidden`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
+    pub token_keys: Vec<TokenKeyConfig>,
+}
+
+impl ShownPolicyWithKeys {
+    /// Reads a signed policy.
+    ///
+    /// # Errors
+    /// As [`ShownPolicy::of`].
+    pub fn of(signed: &SignedPolicy) -> serde_json::Result<Self> {
+        let keys: TokenKeysConfig = serde_json::from_str(signed.text())?;
+        Ok(Self {
+            policy: ShownPolicy::of(signed)?,
+            token_keys: keys.without_secrets().token_keys,
         })
     }
 }
@@ -121,9 +149,8 @@ fn follow_rules(node: &Node, identities: Identities) {
 
 /// Applies a policy. If that fails, the former one stays. Without one, nobody may connect.
 fn apply(identities: &Identities, signed: &SignedPolicy) {
-    let policy = serde_json::from_str(signed.text()).map_err(anyhow::Error::new);
     let version = signed.version();
-    match policy.and_then(|policy| Ok(identities.apply_policy(policy)?)) {
+    match apply_text(identities, signed.text()) {
         Ok(()) => info!(version, "clients are served by the cluster's policy"),
         Err(error) => {
             error!(version, %error, "cannot apply the identities of the policy; upgrade this node");
@@ -131,4 +158,10 @@ fn apply(identities: &Identities, signed: &SignedPolicy) {
         }
     }
     identities.set_policy_version(version);
+}
+
+fn apply_text(identities: &Identities, text: &str) -> anyhow::Result<()> {
+    let policy: Policy = serde_json::from_str(text)?;
+    let keys = serde_json::from_str::<TokenKeysConfig>(text)?.parse(&policy.access)?;
+    Ok(identities.apply_policy(policy, keys)?)
 }

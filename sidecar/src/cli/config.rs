@@ -34,13 +34,17 @@ pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
             "warning: environment variable {variable} matches no setting"
         ));
     }
-    for warning in settings.config.access.warnings() {
+    let access = &settings.config.access;
+    for warning in access.warnings_with_keys(&settings.token_keys.parse(access)?) {
         output::write_stderr(format_args!("warning: {warning}"));
     }
     let mut all = toml::Table::try_from(&settings.config)?;
     if let Some(toml::Value::Table(links)) = all.get_mut("links") {
         links.extend(toml::Table::try_from(settings.link_options)?);
     }
+    all.extend(toml::Table::try_from(
+        settings.token_keys.without_secrets(),
+    )?);
     output::write_stdout(all.to_string())
 }
 

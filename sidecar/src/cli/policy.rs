@@ -3,6 +3,7 @@
 mod source;
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,11 +13,11 @@ use reqwest::Method;
 use tidings::config::{Net, SystemNet};
 use tidings::identity::Document;
 use tidings::policy::SignedPolicy;
-use tidings_servers::auth::Policy;
 use tidings_servers::join::Issuer;
-use tidings_servers::policy::ShownPolicy;
-use tidings_servers::tls::files::{self, PUBLIC};
+use tidings_servers::policy::{ShownPolicy, ShownPolicyWithKeys};
+use tidings_servers::tls::files::{self, PRIVATE, PUBLIC};
 
+use self::source::Source;
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output;
 use crate::cli::setup::place::default_ca_dir;
@@ -38,7 +39,7 @@ pub(crate) enum PolicyCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct SourceArgs {
-    /// The policy, in TOML: identities, roles, node_roles, rates and schemas
+    /// The policy, in TOML: identities, roles, node_roles, rates, schemas and token_keys
     #[arg(value_name = "FILE")]
     source: PathBuf,
 }
@@ -77,12 +78,13 @@ impl PolicyCommand {
 
 impl SourceArgs {
     /// Returns the policy and the text to sign, and prints the warnings about it.
-    fn read(&self) -> anyhow::Result<(Policy, String)> {
-        let (policy, text) = source::read(&self.source)?;
-        for warning in policy.warnings() {
+    fn read(&self) -> anyhow::Result<(Source, String)> {
+        let (source, text) = source::read(&self.source)?;
+        let access = &source.policy.access;
+        for warning in access.warnings_with_keys(&source.keys.parse(access)?) {
             output::write_stderr(format_args!("warning: {warning}"));
         }
-        Ok((policy, text))
+        Ok((source, text))
     }
 }
 
@@ -94,8 +96,18 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
     // The version is the time of signing, so a damaged file can be replaced.
     let before = read_signed(&path).ok();
     let signed = authority.sign_policy(before.as_ref(), &text, SystemNet.unix_time())?;
-    let file = (SignedPolicy::FILE, signed.as_bytes(), PUBLIC);
+    let has_secret = policy
+        .keys
+        .token_keys
+        .iter()
+        .any(|key| key.secret.is_some());
+    let mode = if has_secret { PRIVATE } else { PUBLIC };
+    let file = (SignedPolicy::FILE, signed.as_bytes(), mode);
     files::write(&ca_dir, &[file], true)?;
+    if has_secret {
+        // A node that runs from this directory must read the file, also if root has signed it.
+        let _ = lchown(&path, Some(fs::metadata(&ca_dir)?.uid()), None);
+    }
     let (path, version, cluster) = (path.display(), signed.version(), signed.cluster());
     let next = match Issuer::is_in(&ca_dir) {
         true => format!(
@@ -115,7 +127,9 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
 
 async fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let shown = match &args.signed {
-        Some(path) => ShownPolicy::of(&read_signed(path)?).context("cannot read the policy")?,
+        Some(path) => {
+            ShownPolicyWithKeys::of(&read_signed(path)?).context("cannot read the policy")?
+        }
         None => {
             let answer = args.http.one(Method::GET, &["v1", "policy"], &[], None);
             answer.await?.value
@@ -128,13 +142,19 @@ async fn show(args: &ShowArgs) -> anyhow::Result<()> {
         cluster,
         version,
         rules,
-    } = shown;
+    } = shown.policy;
+    let mut rules = toml::Table::try_from(&rules)?;
+    if !shown.token_keys.is_empty() {
+        rules.insert(
+            "token_keys".into(),
+            toml::Value::try_from(shown.token_keys)?,
+        );
+    }
     let signed = UNIX_EPOCH + Duration::from_secs(version.min(UNIX_SECONDS_MAX));
     output::write_stdout(format!(
-        "# cluster {}, version {version}, signed {}\n{}",
+        "# cluster {}, version {version}, signed {}\n{rules}",
         output::printable(&cluster),
         humantime::format_rfc3339_seconds(signed),
-        toml::Table::try_from(&rules)?
     ))
 }
 
@@ -143,11 +163,15 @@ fn read_signed(path: &Path) -> anyhow::Result<SignedPolicy> {
     SignedPolicy::parse(&fs::read(path).with_context(problem)?).with_context(problem)
 }
 
-fn summary(policy: &Policy) -> String {
+fn summary(Source { policy, keys }: &Source) -> String {
     let access = &policy.access;
     let (identities, roles) = (access.identities.len(), access.roles.len());
     let (rates, schemas) = (access.rates.len(), policy.schemas.len());
-    format!("identities {identities}, roles {roles}, rates {rates}, schemas {schemas}")
+    let keys = match keys.token_keys.len() {
+        0 => String::new(),
+        count => format!(", token keys {count}"),
+    };
+    format!("identities {identities}, roles {roles}, rates {rates}, schemas {schemas}{keys}")
 }
 
 /// The end of the year 9999, the latest time that RFC 3339 can express.

@@ -104,6 +104,7 @@ async fn run_once(
         mut config,
         link_options,
         identity,
+        token_keys,
         unknown_variables,
     } = args.settings.load()?;
     if let Some(later) = later {
@@ -122,8 +123,9 @@ async fn run_once(
     let raised = descriptors::raise();
     let clients_wanted = config.node.limits.sessions_max.get();
     let listen = config.node.listen;
+    let keys = token_keys.parse(&config.access)?;
     let sidecar = tokio::select! {
-        started = Sidecar::start_with(config, link_options, identity) => match started {
+        started = Sidecar::start_with_keys(config, link_options, keys, identity) => match started {
             Err(SidecarError::Node(error)) if PortTaken::is_cause_of(&error) => {
                 return Err(PortTaken::udp(listen).into());
             }
@@ -210,7 +212,9 @@ async fn reload(sidecar: Sidecar, settings: SettingsArgs, mut reloads: Signal) {
         // The files may be on a slow disk, and ending many subscriptions takes time.
         let reloading = spawn_blocking(move || {
             let settings = settings.load()?;
-            anyhow::Ok(identities.replace(&settings.config.access)?)
+            let access = &settings.config.access;
+            let keys = settings.token_keys.parse(access)?;
+            anyhow::Ok(identities.replace_with_keys(access, keys)?)
         });
         match reloading.await {
             Ok(Ok(())) => info!("reloaded identities and roles"),

@@ -1,28 +1,29 @@
 use std::path::Path;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
-use tidings_servers::auth::{Identities, IdentitiesConfig};
+use tidings_servers::auth::{Identities, IdentitiesConfig, TokenKeysConfig};
 use toml::de::DeTable;
 
 use super::convert::size;
 use super::known::WITHOUT_DEFAULT;
 use super::layer::Layer;
 
-/// Reads a settings file. The identities, roles and rates in it
+/// Reads a settings file. The identities, roles, rates and token keys in it
 /// are returned apart, because no other source has any.
 ///
 /// # Errors
 /// The file is unreadable, or its identities are invalid. Other settings are not checked.
-pub(crate) fn read(path: &Path) -> anyhow::Result<(Layer, IdentitiesConfig)> {
+pub(crate) fn read(path: &Path) -> anyhow::Result<(Layer, IdentitiesConfig, TokenKeysConfig)> {
     let mut values = read_toml(path)?;
     let access = read_identities(path, &values)?;
+    let keys = read_token_keys(path, &mut values, &access)?;
     if let Json::Object(table) = &mut values {
         table.retain(|key, _| !WITHOUT_DEFAULT.contains(&key.as_str()));
     }
     let source = path.display().to_string();
-    Ok((Layer { source, values }, access))
+    Ok((Layer { source, values }, access, keys))
 }
 
 /// Reads a text in any of the encodings that editors use.
@@ -63,6 +64,39 @@ pub(crate) fn read_identities(path: &Path, values: &Json) -> anyhow::Result<Iden
     let access = convert(path, values)?;
     Identities::new(&access).map_err(|error| anyhow!("in {}: {error}", path.display()))?;
     Ok(access)
+}
+
+/// Returns the token keys among the values of a file, if they are valid. Reads the files that they name.
+pub(crate) fn read_token_keys(
+    path: &Path,
+    values: &mut Json,
+    access: &IdentitiesConfig,
+) -> anyhow::Result<TokenKeysConfig> {
+    let source = path.display();
+    let entries = values.get_mut("token_keys").and_then(Json::as_array_mut);
+    for entry in entries
+        .into_iter()
+        .flatten()
+        .filter_map(Json::as_object_mut)
+    {
+        for field in ["secret", "public_key"] {
+            if let Some(Json::String(name)) = entry.remove(&format!("{field}_file")) {
+                let text = read_text(&path.with_file_name("").join(name))?;
+                let inline = entry.insert(field.into(), text.trim().into());
+                ensure!(
+                    inline.is_none(),
+                    "in {source}: token_keys: set only one of {field} and {field}_file"
+                );
+            }
+        }
+        // The error of the conversion would quote the value.
+        let is_text = entry.get("secret").is_none_or(Json::is_string);
+        ensure!(is_text, "in {source}: token_keys: a secret needs quotes");
+    }
+    let keys: TokenKeysConfig = convert(path, values)?;
+    keys.parse(access)
+        .map_err(|error| anyhow!("in {source}: {error}"))?;
+    Ok(keys)
 }
 
 /// Converts the values of a file. An error names the file and the key.
@@ -115,7 +149,7 @@ fn hint(line: &str) -> String {
 
 /// Makes `[identities]` and the like mean a list of one, and reads the sizes in roles.
 fn expand_short_forms(values: &mut Json) {
-    for list in ["identities", "rates", "schemas"] {
+    for list in ["identities", "rates", "schemas", "token_keys"] {
         if let Some(entry @ Json::Object(_)) = values.get_mut(list) {
             *entry = json!([entry]);
         }
@@ -138,7 +172,7 @@ mod tests {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(bytes).unwrap();
         let path = file.path().display().to_string();
-        let read = read(file.path()).map(|(layer, _)| layer.values);
+        let read = read(file.path()).map(|(layer, ..)| layer.values);
         read.map_err(|error| error.to_string().replace(&path, "FILE"))
     }
 

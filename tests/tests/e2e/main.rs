@@ -26,5 +26,6 @@ mod rolling_upgrade;
 mod senders;
 mod slow_link;
 mod streams;
+mod tokens;
 mod untrusted_nodes;
 mod watching;

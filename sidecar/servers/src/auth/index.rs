@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -9,6 +9,7 @@ use tidings::access::{Access, Rights};
 use super::config::{IdentitiesConfig, IdentityConfig, RoleConfig};
 use super::nkey::{UserKey, UserKeyError};
 use super::secret::{PasswordSecret, SecretError, TokenSecret};
+use super::tokens::keys::is_jwt;
 
 /// The identities in the settings, indexed by their credentials.
 #[derive(Debug, Default)]
@@ -27,6 +28,8 @@ pub(super) struct IdentityIndex {
     pub(super) decoy: Option<PasswordSecret>,
     /// The scope of roles that name none, if it is known.
     pub(super) home: Option<Scope>,
+    /// Whether users with signed tokens may connect, besides these identities.
+    pub(super) has_token_keys: bool,
 }
 
 #[derive(Debug)]
@@ -183,7 +186,7 @@ impl IdentityIndex {
 
     /// Whether nobody may connect, because the node waits for a policy.
     pub(super) fn is_empty(&self) -> bool {
-        self.open_access.is_none() && self.by_name.is_empty()
+        self.open_access.is_none() && self.by_name.is_empty() && !self.has_token_keys
     }
 
     /// Ends the sessions of identities in `before` that are
@@ -222,6 +225,15 @@ impl IdentityIndex {
         identity.map(Arc::as_ref)
     }
 
+    /// Whether to check a token with the keys. The token of an identity may happen to look like a JWT.
+    pub(super) fn is_signed(&self, token: &str) -> bool {
+        self.has_token_keys && is_jwt(token) && !self.by_token.contains_key(&TokenSecret::of(token))
+    }
+
+    pub(super) fn names(&self) -> HashSet<Box<str>> {
+        self.by_name.keys().cloned().collect()
+    }
+
     pub(super) fn named(&self, name: &str) -> Option<&Identity> {
         self.by_name.get(name).map(Arc::as_ref)
     }
@@ -237,7 +249,7 @@ impl IdentityIndex {
             ClientCredentials::Nkey { .. } => self.has_keys(),
             ClientCredentials::Password { .. } => self.decoy.is_some(),
             ClientCredentials::Token(_) => {
-                !self.by_token.is_empty() || self.by_slow_token.is_some()
+                !self.by_token.is_empty() || self.by_slow_token.is_some() || self.has_token_keys
             }
             ClientCredentials::Nothing | ClientCredentials::Unknown => false,
         }

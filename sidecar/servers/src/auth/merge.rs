@@ -2,12 +2,15 @@
 //!
 //! The settings can restrict a role of the policy, and add identities in the policy's `node_roles`.
 
+use std::collections::BTreeMap;
+
 use tidings::Pattern;
 use tidings::access::{Rules, SubscribeRule};
 use tracing::warn;
 
 use super::config::{IdentitiesConfig, Policy, RoleConfig};
 use super::index::{IdentitiesError, IdentityIndex};
+use super::tokens::keys::TokenKeys;
 
 /// Returns the identities in force, and logs those of the settings that the policy overrules.
 pub(super) fn merge(
@@ -36,6 +39,37 @@ pub(super) fn merge(
         }
     }
     Ok(index)
+}
+
+/// Returns the token keys in force. Those of the settings are restricted like their identities.
+pub(super) fn token_keys(policy: &Policy, of_policy: &TokenKeys, local: &TokenKeys) -> TokenKeys {
+    let admits_any_role = policy.access.identities.is_empty() && of_policy.0.is_empty();
+    let is_overruled = |role: &String| !admits_any_role && !policy.node_roles.contains(role);
+    let mut keys = of_policy.clone();
+    for mut key in local.0.iter().cloned() {
+        for role in key.roles.extract_if(.., is_overruled) {
+            warn!(
+                key = key.name,
+                role, "a token key of the settings may grant only the node_roles of the policy"
+            );
+        }
+        keys.0.push(key);
+    }
+    keys
+}
+
+/// Returns the roles in force for users. A user works on jobs only if both definitions of its role say so.
+pub(super) fn user_roles(
+    policy: &Policy,
+    local: &IdentitiesConfig,
+) -> BTreeMap<String, RoleConfig> {
+    let mut roles = with_local_roles(policy, local).roles;
+    for (name, definition) in policy.access.roles.iter().chain(&local.roles) {
+        if let Some(role) = roles.get_mut(name).filter(|_| definition.work.is_none()) {
+            role.work = None;
+        }
+    }
+    roles
 }
 
 /// Returns the policy's identities, with the roles in force on this node.

@@ -4,6 +4,7 @@ use tidings::Pattern;
 use tidings::access::Rules;
 
 use super::config::{IdentitiesConfig, Policy, RoleConfig};
+use super::tokens::keys::TokenKeys;
 
 impl IdentitiesConfig {
     /// Describes each way in which a role can do more than it seems, with the line that prevents it.
@@ -29,6 +30,27 @@ impl IdentitiesConfig {
                 "role {name:?} can publish on any topic, by naming it as the reply subject of a request to \
                  itself; replace `allow_responses` with \"_INBOX.>\" in `publish`"
             ));
+        }
+        warnings
+    }
+
+    /// Like [`warnings`](Self::warnings), for a file that also has these keys. Roles that only
+    /// users have are safe from those mistakes, but should list their topics.
+    pub fn warnings_with_keys(&self, keys: &TokenKeys) -> Vec<String> {
+        let is_for_users = |name: &String| keys.0.iter().any(|key| key.roles.contains(name));
+        let has_identity = |name: &String| self.identities.iter().any(|one| one.role == *name);
+        let mut configured = self.clone();
+        configured
+            .roles
+            .retain(|name, _| has_identity(name) || !is_for_users(name));
+        let mut warnings = configured.warnings();
+        for (name, role) in self.roles.iter().filter(|(name, _)| is_for_users(name)) {
+            if role.permissions().publish.allow.is_none() || role.subscribe.allow.is_none() {
+                warnings.push(format!(
+                    "role {name:?} lets users with tokens use all topics; list their topics in both \
+                     `publish` and `subscribe`"
+                ));
+            }
         }
         warnings
     }

@@ -1,6 +1,6 @@
 use tidings::access::{Access, Denied, Visibility};
 use tidings::errors::OpenError;
-use tidings::{Inbox, Node, Scope, Session, SessionOptions, Topic};
+use tidings::{Inbox, Node, Pattern, Scope, Session, SessionOptions, Topic};
 
 /// The caller of an HTTP request, with its permissions. The library decides what the caller may do.
 #[derive(Debug, Clone)]
@@ -43,6 +43,18 @@ impl Caller {
     pub(crate) fn readable_scope(&self, named: Option<Scope>) -> Result<Scope, Denied> {
         let scope = named.unwrap_or_else(|| self.home.clone());
         self.check_view(Some(&scope)).map(|()| scope)
+    }
+
+    /// Like [`readable_scope`](Self::readable_scope), for the members of these topics only.
+    pub(crate) fn scope_of_members(
+        &self,
+        named: Option<Scope>,
+        topics: &Pattern,
+    ) -> Result<Scope, Denied> {
+        let scope = named.unwrap_or_else(|| self.home.clone());
+        self.node
+            .may_see_members(&self.access, &self.home, &scope, topics)?;
+        Ok(scope)
     }
 
     /// Like [`readable_scope`](Self::readable_scope), but returns `None`, for all scopes,

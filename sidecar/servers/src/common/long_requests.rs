@@ -7,7 +7,7 @@ use tidings::access::Access;
 /// Slots for HTTP requests that last long, because they watch or wait. They may use half of the
 /// connections, so that connections stay free for other requests. Another quarter is reserved for
 /// identities that hold few slots, so that one identity cannot shut out the others. A further long
-/// request is refused.
+/// request is refused, as is one beyond [`PER_USER_MAX`] of a user with a signed token.
 #[derive(Debug, Clone)]
 pub(crate) struct LongRequestSlots {
     connections: usize,
@@ -29,9 +29,11 @@ pub(crate) struct LongRequestSlot {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "too many requests are watching or waiting: they may use only half of the HTTP connections (http_connections_max)"
+    "too many requests are watching or waiting: they may use only half of the HTTP connections (http_connections_max), and a user with a signed token only {PER_USER_MAX}"
 )]
 pub(crate) struct TooManyLongRequests;
+
+const PER_USER_MAX: usize = 32;
 
 impl LongRequestSlots {
     /// Allows long requests on a part of this number of connections.
@@ -46,7 +48,8 @@ impl LongRequestSlots {
         let mut taken = self.taken.lock();
         let held = taken.by_identity.get(&identity).copied().unwrap_or(0);
         let (half, quarter) = (self.connections / 2, self.connections / 4);
-        if taken.total >= half && held >= half + quarter - taken.total {
+        let is_user_at_limit = access.user().is_some() && held >= PER_USER_MAX;
+        if is_user_at_limit || taken.total >= half && held >= half + quarter - taken.total {
             return Err(TooManyLongRequests);
         }
         taken.total += 1;

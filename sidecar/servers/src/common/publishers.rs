@@ -14,10 +14,14 @@ use crate::common::caller::Caller;
 /// messages to arrive in order. At most [`SESSIONS_MAX`] sessions are open. When
 /// a new one is needed, the idle session that was used least recently is closed.
 /// If none is idle, the caller is refused with [`PublisherError::Busy`].
+///
+/// Users with signed tokens have a separate list, and are never refused for it. Beyond
+/// [`USER_SESSIONS_KEPT`], only their requests in progress make it grow.
 #[derive(Debug, Default)]
 pub(crate) struct PublisherSessions {
     /// In order of use: the session used last is at the end.
     open: Mutex<Vec<Arc<Session>>>,
+    of_users: Mutex<Vec<Arc<Session>>>,
 }
 
 /// Why a caller cannot publish now. Nothing has changed.
@@ -38,7 +42,11 @@ impl PublisherSessions {
         caller: &Caller,
         scope: &Scope,
     ) -> Result<Arc<Session>, PublisherError> {
-        let mut open = self.open.lock();
+        let is_user = caller.access.user().is_some();
+        let (mut open, max) = match is_user {
+            true => (self.of_users.lock(), USER_SESSIONS_KEPT),
+            false => (self.open.lock(), SESSIONS_MAX),
+        };
         open.retain(|session| !session.access().is_withdrawn());
         let is_callers = |session: &Arc<Session>| {
             session.scope() == scope && session.access().is_same(&caller.access)
@@ -46,10 +54,20 @@ impl PublisherSessions {
         let session = match open.iter().position(is_callers) {
             Some(place) => open.remove(place),
             None => {
-                if open.len() >= SESSIONS_MAX {
-                    let is_idle = |session: &Arc<Session>| Arc::strong_count(session) == 1;
-                    let idle = open.iter().position(is_idle);
-                    open.remove(idle.ok_or(PublisherError::Busy)?);
+                let is_idle = |session: &Arc<Session>| Arc::strong_count(session) == 1;
+                if is_user {
+                    // The sessions of the user's other tokens count towards its limit.
+                    open.retain(|other| {
+                        other.access().name() != caller.access.name() || !is_idle(other)
+                    });
+                }
+                while open.len() >= max
+                    && let Some(idle) = open.iter().position(is_idle)
+                {
+                    open.remove(idle);
+                }
+                if open.len() >= max && !is_user {
+                    return Err(PublisherError::Busy);
                 }
                 // The session never subscribes, so it needs no inbox.
                 let (session, _) = caller.open_session(scope.clone())?;
@@ -63,6 +81,7 @@ impl PublisherSessions {
 
 /// The maximum number of open sessions, each for one identity and scope.
 const SESSIONS_MAX: usize = 16;
+const USER_SESSIONS_KEPT: usize = 256;
 
 #[cfg(test)]
 mod tests {

@@ -8,6 +8,7 @@ use std::iter::Flatten;
 use std::time::Duration;
 
 use tidings::Node;
+use tidings::access::Access;
 use tidings::view::{Event, Joins, Watch, WatchFilter};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -25,6 +26,7 @@ pub(crate) struct WatchFeed {
     events: std::vec::IntoIter<Event>,
     /// The earliest time for the next look at the view.
     look_at: Instant,
+    shows_nodes: bool,
 }
 
 impl WatchFeed {
@@ -38,6 +40,7 @@ impl WatchFeed {
             watch: Some(watch),
             events: Vec::new().into_iter(),
             look_at: Instant::now(),
+            shows_nodes: true,
         }
     }
 
@@ -49,15 +52,23 @@ impl WatchFeed {
         }
     }
 
+    /// Leaves out the nodes and their events if the client is a user with a signed token.
+    pub(crate) fn seen_by(mut self, access: &Access) -> Self {
+        self.shows_nodes = access.user().is_none();
+        self
+    }
+
     /// Returns the next answers to send, or an empty list at `beat_at`,
     /// when a heartbeat is due. Returns `None` when the node has stopped.
     pub(crate) async fn next(&mut self, beat_at: Instant) -> Option<Vec<WatchAnswer>> {
         if let Some((nodes, members)) = self.snapshot.take() {
+            let nodes = if self.shows_nodes { nodes } else { Vec::new() };
             return Some(vec![self.snapshot(nodes, members).await?]);
         }
         loop {
-            let events = self.events.by_ref().take(EVENTS_MAX);
-            let answers: Vec<_> = events.filter_map(WatchAnswer::of).collect();
+            let answers = self.events.by_ref().filter_map(WatchAnswer::of);
+            let shown = answers.filter(|answer| self.shows_nodes || is_about_a_member(answer));
+            let answers: Vec<_> = shown.take(EVENTS_MAX).collect();
             if !answers.is_empty() {
                 return Some(answers);
             }
@@ -118,6 +129,13 @@ impl WatchFeed {
         self.look_at = Instant::now() + PACE;
         Some(())
     }
+}
+
+fn is_about_a_member(answer: &WatchAnswer) -> bool {
+    matches!(
+        answer,
+        WatchAnswer::Joined(_) | WatchAnswer::Updated(_) | WatchAnswer::Left { .. }
+    )
 }
 
 /// The maximum number of memberships in one part of the snapshot.

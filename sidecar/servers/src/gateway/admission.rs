@@ -25,7 +25,7 @@ use super::transport::peer::Peer;
 use super::transport::stream::Stream;
 use super::transport::tls;
 use super::transport::web_socket::WebSocket;
-use crate::auth::NotAuthenticated;
+use crate::auth::{Login, LoginKind, NotAuthenticated};
 
 /// How many bytes one read asks for, at least and at most. It doubles
 /// while the client fills it, so an idle client costs little.
@@ -170,7 +170,8 @@ pub(super) async fn admit(
             }
         }
     };
-    let (session, inbox) = open_session(context, &options, credentials, registration).await?;
+    let (session, inbox, login) =
+        open_session(context, &options, credentials, registration).await?;
     let (name, lang, version) = (&options.name, &options.lang, &options.version);
     debug!(?name, ?lang, ?version, "a client identified itself");
     registration.record.set_session(&session, &options);
@@ -179,7 +180,8 @@ pub(super) async fn admit(
     if framed.stream.gathers_writes() {
         out.share_payloads();
     }
-    let client = Client::new(session, options, peer, context, out);
+    let mut client = Client::new(session, options, peer, context, out);
+    client.login = login;
     Ok((client, inbox))
 }
 
@@ -189,16 +191,20 @@ async fn open_session(
     options: &ConnectOptions,
     credentials: ShownCredentials,
     registration: &ClientRegistration,
-) -> Result<(Session, Inbox), CloseReason> {
+) -> Result<(Session, Inbox, Option<Arc<Login>>), CloseReason> {
     let identities = &context.config.identities;
     let claim = identities.choose(credentials.claims(registration.nonce.as_deref()));
     // A Unix socket counts as loopback.
     let from = registration.peer.addr().map(|addr| addr.ip());
     let from = from.unwrap_or(Ipv4Addr::LOCALHOST.into());
-    let admitted = identities.authenticate(claim, from).await;
+    let now = context.node.unix_time();
+    let admitted = identities
+        .admit(claim, from, LoginKind::Connection, now)
+        .await;
     let admitted = admitted.map_err(|error| match error {
         NotAuthenticated::Credentials => ClientError::NotAuthorized,
         NotAuthenticated::NoPolicy => ClientError::NoPolicy,
+        NotAuthenticated::Token(cause) => ClientError::TokenRefused(cause),
     })?;
     // With identities, the role decides the scope. Without them, a client may name one.
     let scope = match admitted.is_open_access {
@@ -212,11 +218,12 @@ async fn open_session(
         access: admitted.access,
         ..SessionOptions::default()
     });
-    opened.map_err(|error| match error {
+    let (session, inbox) = opened.map_err(|error| match error {
         OpenError::Withdrawn => ClientError::NotAuthorized.into(),
         OpenError::TooMany { .. } | OpenError::TooManyOfIdentity { .. } => {
             ClientError::TooManyConnections.into()
         }
         _ => CloseReason::NodeStopped,
-    })
+    })?;
+    Ok((session, inbox, admitted.token.map(|token| token.login)))
 }

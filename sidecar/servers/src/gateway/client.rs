@@ -18,6 +18,8 @@ mod refusals;
 mod stream_requests;
 mod streams;
 mod subscriptions;
+mod tokens;
+mod user_inboxes;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -39,6 +41,7 @@ use super::protocol::refusal::Refusal;
 use super::protocol::repeats::Repeats;
 use super::protocol::reply;
 use crate::api::ReceiptAnswer;
+use crate::auth::Login;
 use crate::common::assured_options::ASSURED_HEADER;
 use crate::common::audience;
 use acks::PendingAcks;
@@ -48,6 +51,7 @@ use pending_requests::PendingRequests;
 use presence::NextMetadata;
 use questions::Questions;
 use streams::ClientStreams;
+use tidings::access::Denied;
 use tidings::assured::Outcomes;
 use tidings::errors::{BroadcastError, TopicError};
 use tidings::{Audience, BroadcastOptions, Delivery, Headers, Message, Receipt, Session, Topic};
@@ -55,6 +59,8 @@ use tidings::{Audience, BroadcastOptions, Delivery, Headers, Message, Receipt, S
 /// A connected client. Its output is appended to `out`.
 pub(super) struct Client {
     pub(super) session: Session,
+    /// Set if the client has connected with a signed token.
+    pub(super) login: Option<Arc<Login>>,
     options: ConnectOptions,
     /// `None` for a Unix socket. The boxes in this struct keep an idle connection small.
     peer: Option<Box<SocketAddr>>,
@@ -110,6 +116,7 @@ impl Client {
     ) -> Self {
         Self {
             session,
+            login: None,
             options,
             peer: peer.map(Box::new),
             subscriptions: FxHashMap::default(),
@@ -146,6 +153,19 @@ impl Client {
         repeats: Repeats<'_>,
         repeated: &mut usize,
     ) -> Result<usize, ClientError> {
+        if self.login.is_some() {
+            self.pace_user(op);
+        }
+        let mut inbox = String::new();
+        let mapped;
+        let op = match user_inboxes::map(&self.session, op, &mut inbox) {
+            None => op,
+            Some(Ok(op)) => {
+                mapped = op;
+                &mapped
+            }
+            Some(Err(error)) => return self.refuse(op, error).map(|()| 0),
+        };
         let outcome = match op {
             Op::Ping => {
                 self.confirm_claims();
@@ -224,7 +244,15 @@ impl Client {
             None => &**message,
             Some(headers) => &Message::clone(message).with_headers(headers),
         };
-        reply::message(&mut self.out, sid, message, reply_to, self.options.headers);
+        let topic = user_inboxes::unmap(&self.session, &message.topic);
+        reply::message_on(
+            &mut self.out,
+            &topic,
+            sid,
+            message,
+            reply_to,
+            self.options.headers,
+        );
         if subscription.is_used_up() {
             self.end_subscription(*tag);
         }
@@ -351,7 +379,9 @@ fn is_dry_run(headers: &Headers) -> bool {
 /// Returns the outcome for a client whose message was not published.
 fn not_published(subject: &str, error: BroadcastError) -> Result<usize, ClientError> {
     match error {
-        BroadcastError::Denied(_) => Err(ClientError::publish_denied(subject)),
+        BroadcastError::Denied(denied) if denied != Denied::Store => {
+            Err(ClientError::publish_denied(subject))
+        }
         BroadcastError::PayloadTooLarge { .. } => Err(ClientError::PayloadTooLarge),
         // The inbox reports why the session ended.
         BroadcastError::Ended => Ok(0),

@@ -14,7 +14,8 @@ use tokio::time::timeout;
 use super::error::Error;
 use super::server::{Connection, RemoteAddr};
 use super::state::HttpState;
-use crate::auth::{ClientCredentials, NotAuthenticated};
+use super::tokens::RequestToken;
+use crate::auth::{ClientCredentials, LoginKind, NotAuthenticated};
 use crate::common::caller::Caller;
 
 /// Authenticates the caller, and checks that it may begin the operation of the route.
@@ -23,9 +24,15 @@ impl FromRequestParts<HttpState> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Error> {
         let mut decoded = String::new();
-        let claim = match parts.headers.get(AUTHORIZATION) {
-            Some(header) => credentials(header, &mut decoded),
-            None => ClientCredentials::Nothing,
+        let token = parts.extensions.get::<Arc<RequestToken>>();
+        // The token of a configured identity never expires, so it does not belong in a URL.
+        let from_url = token.and_then(|token| token.from_url.as_deref());
+        let from_url = from_url.filter(|token| state.identities.is_signed(token));
+        let claim = match (from_url, parts.headers.get(AUTHORIZATION)) {
+            // The URL wins, because a browser may add a password that it has remembered.
+            (Some(token), _) => ClientCredentials::Token(token),
+            (None, Some(header)) => credentials(header, &mut decoded),
+            (None, None) => ClientCredentials::Nothing,
         };
         let connection = parts.extensions.get::<Arc<Connection>>();
         let remote = parts.extensions.get::<RemoteAddr>();
@@ -33,9 +40,16 @@ impl FromRequestParts<HttpState> for Caller {
             return Err(unauthorized());
         };
         // While the caller waits, its connection may be closed for another one.
-        let admitting = state.identities.authenticate(claim, addr.ip());
+        let admitting =
+            state
+                .identities
+                .admit(claim, addr.ip(), LoginKind::Request, state.node.unix_time());
         let admitting = connection.wait_for_caller(timeout(ADMIT_MAX, admitting));
         let admitted = admitting.await.map_err(|_| unauthorized())??;
+        if let Some((token, accepted)) = token.zip(admitted.token) {
+            // A route that authenticates twice gets the same login.
+            let _ = token.accepted.set(accepted);
+        }
         let operation = Operation::of_route(parts.method.as_str(), parts.uri.path());
         let operation =
             operation.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, "unknown path"))?;
@@ -81,6 +95,7 @@ impl From<NotAuthenticated> for Error {
         match error {
             NotAuthenticated::Credentials => unauthorized(),
             NotAuthenticated::NoPolicy => Self::unavailable(error),
+            NotAuthenticated::Token(cause) => cause.into(),
         }
     }
 }

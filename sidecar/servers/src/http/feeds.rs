@@ -1,6 +1,7 @@
 //! Subscriptions of HTTP callers. Each outlives its connection for a while, so that a caller can
 //! come back and miss nothing.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The feeds of a node, by their random ids. The places for long requests bound those that have a
 /// reader. Of the others, the node keeps the [`IDLE_MAX`] newest, each for [`IDLE_TIME_MAX`].
+/// Users with signed tokens share as many again, with [`IDLE_PER_USER_MAX`] for each.
 #[derive(Debug, Default)]
 pub(super) struct Feeds(Mutex<HashMap<u128, Arc<Feed>>>);
 
@@ -87,12 +89,26 @@ impl Feeds {
     /// Applies the bounds for feeds without a reader.
     fn trim(&self) {
         self.end_idle(|_, since| since.elapsed() >= IDLE_TIME_MAX);
-        let since = |feed: &Arc<Feed>| feed.idle_since();
-        let mut idle: Vec<_> = self.0.lock().values().filter_map(since).collect();
-        idle.sort_unstable();
-        if let Some(&too_old) = idle.iter().nth_back(IDLE_MAX) {
-            self.end_idle(|_, since| since <= too_old);
-        }
+        let describe =
+            |feed: &Arc<Feed>| Some((feed.idle_since()?, feed.id, feed.session.access().clone()));
+        let mut idle: Vec<_> = self.0.lock().values().filter_map(describe).collect();
+        idle.sort_unstable_by_key(|(since, ..)| Reverse(*since));
+        let mut by_user = HashMap::new();
+        let mut of_users = 0;
+        let mut of_others = 0;
+        let exceeds = |count: &mut usize, max| {
+            *count += 1;
+            *count > max
+        };
+        let surplus = idle.iter().filter(|(.., access)| match access.user() {
+            Some(user) => {
+                let of_user = by_user.entry(user.identity().to_owned()).or_default();
+                exceeds(of_user, IDLE_PER_USER_MAX) || exceeds(&mut of_users, IDLE_MAX)
+            }
+            None => exceeds(&mut of_others, IDLE_MAX),
+        });
+        let surplus: Vec<_> = surplus.map(|(_, id, _)| *id).collect();
+        self.end_idle(|feed, _| surplus.contains(&feed.id));
     }
 
     /// Ends feeds that have no reader. `ends` also gets the time since when they have none.
@@ -150,6 +166,7 @@ impl Drop for FeedReader {
 }
 
 const IDLE_MAX: usize = 64;
+const IDLE_PER_USER_MAX: usize = 4;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 const SENT_BYTES_MAX: usize = 1 << 20;
 

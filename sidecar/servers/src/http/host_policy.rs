@@ -1,6 +1,6 @@
 use std::net::IpAddr;
 
-use axum::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN};
+use axum::http::header::{ACCEPT_LANGUAGE, AUTHORIZATION, HOST, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
 use tidings::access::Operation;
@@ -15,7 +15,7 @@ use crate::common::web_origin::{WebOrigin, has_host, host_form, is_from};
 /// A foreign web page can read the node's answers if it makes its own host name resolve to the node
 /// (DNS rebinding). So the node answers browsers only under names
 /// that no stranger controls. It answers pages of other sites only if the settings name their
-/// origins. No page may change anything, except that the node's own page may change jobs.
+/// origins. Such a page may change something only with a signed token. The node's own page may change jobs.
 #[derive(Debug, Clone)]
 pub(super) struct HostPolicy {
     /// The names that no stranger controls, besides `localhost` and IP addresses.
@@ -44,7 +44,21 @@ impl HostPolicy {
     pub(super) fn reader<B>(&self, request: &Request<B>) -> Option<HeaderValue> {
         let origin = request.headers().get(ORIGIN)?;
         let is_reader = is_from(request.headers(), &self.readers, &self.identities);
-        (is_reader && request.method().is_safe()).then(|| origin.clone())
+        let is_allowed = request.method().is_safe() || self.has_signed_token(request.headers());
+        (is_reader && is_allowed).then(|| origin.clone())
+    }
+
+    pub(super) fn admits_users(&self) -> bool {
+        self.identities.has_token_keys()
+    }
+
+    /// Unlike a password, a browser never adds such a token by itself. The route verifies it.
+    fn has_signed_token(&self, headers: &HeaderMap) -> bool {
+        let header = headers.get(AUTHORIZATION);
+        let parts = header.and_then(|header| header.to_str().ok()?.split_once(' '));
+        parts.is_some_and(|(scheme, token)| {
+            scheme.eq_ignore_ascii_case("bearer") && self.identities.is_signed(token.trim())
+        })
     }
 
     /// Checks whether a request may be answered.
@@ -67,7 +81,7 @@ impl HostPolicy {
                 let problem = "the dashboard may change jobs only if `http_hosts` lists its host name, or the node requires credentials";
                 return Err(Error::new(StatusCode::FORBIDDEN, problem));
             }
-        } else if is_change {
+        } else if is_change && self.reader(request).is_none() {
             let problem = "web pages may not change anything on this node";
             return Err(Error::new(StatusCode::FORBIDDEN, problem));
         }
@@ -115,7 +129,7 @@ pub(super) const MCP_PATH: &str = "/mcp";
 pub(super) const PAGE_PATH: &str = "/";
 
 /// The header that the node's own page adds to its changes.
-const PAGE_HEADER: &str = "tidings-page";
+pub(super) const PAGE_HEADER: &str = "tidings-page";
 
 /// Whether a user follows a link to the node's page. The linking site cannot read the answer.
 fn is_link_to_the_page<B>(request: &Request<B>) -> bool {

@@ -265,7 +265,7 @@ impl Request for ListMembers {
     }
 
     async fn run(self, context: &Context) -> Result<Self::Output, OperationError> {
-        let scope = context.readable_scope(self.scope.clone())?;
+        let scope = context.scope_of_members(self.scope.clone(), &self.topic)?;
         let view = context.node.view();
         let own_members = context.own_members.clone();
         let page = move || self.page(&view, &scope, &own_members);

@@ -5,10 +5,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::access::Denied;
+use tidings::access::{Access, Denied};
 use tidings::errors::OpenError;
 use tidings::jobs::{JobError, JobId, JobInfo, Jobs};
-use tidings::{MemberId, Node, Scope, Session};
+use tidings::{MemberId, Node, Pattern, Scope, Session};
 use tokio::time::timeout;
 
 use crate::common::caller::Caller;
@@ -29,7 +29,11 @@ pub(crate) struct Context {
 
 enum Origin {
     /// A NATS client has its own session, and stays in the scope of that session.
-    Client { scope: Scope, jobs: Jobs },
+    Client {
+        scope: Scope,
+        access: Access,
+        jobs: Jobs,
+    },
     /// A request over HTTP or MCP borrows a session in the scope that it names.
     Request {
         caller: Caller,
@@ -69,6 +73,7 @@ impl Context {
     pub(crate) fn of_client(node: &Node, session: &Session, long_answers: &LongAnswerPool) -> Self {
         let origin = Origin::Client {
             scope: session.scope().clone(),
+            access: session.access().clone(),
             jobs: session.jobs(),
         };
         Self::new(node, origin, long_answers)
@@ -103,6 +108,22 @@ impl Context {
         match &self.origin {
             Origin::Client { scope, .. } => refuse_scope(named).map(|()| scope.clone()),
             Origin::Request { caller, .. } => Ok(caller.readable_scope(named)?),
+        }
+    }
+
+    /// Like [`readable_scope`](Self::readable_scope), for the members of these topics only.
+    pub(crate) fn scope_of_members(
+        &self,
+        named: Option<Scope>,
+        topics: &Pattern,
+    ) -> Result<Scope, OperationError> {
+        match &self.origin {
+            Origin::Client { scope, access, .. } => {
+                refuse_scope(named)?;
+                self.node.may_see_members(access, scope, scope, topics)?;
+                Ok(scope.clone())
+            }
+            Origin::Request { caller, .. } => Ok(caller.scope_of_members(named, topics)?),
         }
     }
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{anyhow, bail, ensure};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json};
 use tidings::policy::{SchemaRule, SignedPolicy};
-use tidings_servers::auth::Policy;
+use tidings_servers::auth::{Policy, TokenKeysConfig};
 
 use crate::settings::file;
 
@@ -18,8 +18,17 @@ struct PolicyKeys {
     schemas: Vec<SchemaRule>,
 }
 
+/// Everything that is signed. Nodes of release 0.4 ignore the keys.
+#[derive(Serialize)]
+pub(super) struct Source {
+    #[serde(flatten)]
+    pub(super) policy: Policy,
+    #[serde(flatten)]
+    pub(super) keys: TokenKeysConfig,
+}
+
 /// Returns a policy that every node can apply, and the text to sign.
-pub(super) fn read(path: &Path) -> anyhow::Result<(Policy, String)> {
+pub(super) fn read(path: &Path) -> anyhow::Result<(Source, String)> {
     let source = path.display();
     let mut values = file::read_toml(path)?;
     let mut keys = values.as_object().into_iter().flat_map(Map::keys);
@@ -34,6 +43,12 @@ pub(super) fn read(path: &Path) -> anyhow::Result<(Policy, String)> {
         inline_schema(rule, path)?;
     }
     let access = file::read_identities(path, &values)?;
+    let keys = file::read_token_keys(path, &mut values, &access)?;
+    ensure!(
+        keys.token_keys.is_empty() || !access.identities.is_empty(),
+        "in {source}: a policy with token_keys needs an identity, for example for your backend; \
+         without one, nodes of release 0.4 would admit everybody"
+    );
     let PolicyKeys {
         node_roles,
         schemas,
@@ -56,13 +71,14 @@ pub(super) fn read(path: &Path) -> anyhow::Result<(Policy, String)> {
         access,
         schemas,
     };
-    let text = serde_json::to_string(&policy)?;
+    let rules = Source { policy, keys };
+    let text = serde_json::to_string(&rules)?;
     let (bytes, max) = (text.len(), SignedPolicy::TEXT_BYTES_MAX);
     ensure!(
         bytes <= max,
         "in {source}: the policy has {bytes} bytes, the limit is {max}"
     );
-    Ok((policy, text))
+    Ok((rules, text))
 }
 
 /// Replaces the `file` of a rule by its content, and a table by its JSON. Drops white space, which
@@ -90,4 +106,11 @@ fn inline_schema(rule: &mut Json, policy: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-const KEYS: [&str; 5] = ["identities", "roles", "node_roles", "rates", "schemas"];
+const KEYS: [&str; 6] = [
+    "identities",
+    "roles",
+    "node_roles",
+    "rates",
+    "schemas",
+    "token_keys",
+];

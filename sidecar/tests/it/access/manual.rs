@@ -55,6 +55,10 @@ const CLAIMS: &[(&str, &str)] = &[
         "+subscribe:mcp-share.files.caller.1 +publish:mcp-share.files.sharer.1 -subscribe:mcp-share.files.sharer.1 -publish:mcp-share.db.sharer.1 -drain",
     ),
     (
+        "adapters.md web",
+        "+publish:socket-io.a +subscribe:socket-io.a +work:resumable-stream.a -publish:a -drain",
+    ),
+    (
         "example agents",
         "+publish:kb.a +subscribe:news.a +work:render.a -publish:kb.admin.a -work:news.a -nodes -drain",
     ),
@@ -85,6 +89,8 @@ fn documented_roles() -> BTreeMap<String, RoleConfig> {
             .filter_map(|block| block.strip_prefix("toml"));
         blocks.extend(of_page.map(|block| (page.clone(), block.to_owned())));
     }
+    // Roles mean less to users with signed tokens. `tokens` tries those of the manual.
+    blocks.retain(|(_, block)| !block.contains("{user}"));
     let mut roles = BTreeMap::new();
     for (page, block) in blocks.iter().filter(|(_, block)| block.contains("[roles.")) {
         let config: IdentitiesConfig = toml::from_str(block).unwrap();

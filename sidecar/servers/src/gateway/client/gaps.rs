@@ -59,7 +59,8 @@ impl Client {
     /// Starts or stops reports of gaps between nodes, which need the permission to see the nodes. A
     /// client always learns of messages that it missed itself.
     fn follow_gaps(&mut self) {
-        if self.session.sees(Some(self.session.scope())).is_err() {
+        // Users never see the nodes, and a check would log a refusal for each of them.
+        if self.login.is_some() || self.session.sees(Some(self.session.scope())).is_err() {
             self.requests.end(&AnswerTarget::Gaps);
         } else if !self.requests.has(&AnswerTarget::Gaps) {
             self.requests.watch_gaps(&self.context);

@@ -3,7 +3,7 @@
 use serde_json::json;
 use tidings::{Headers, Message, Topic};
 
-use super::Client;
+use super::{Client, user_inboxes};
 use crate::gateway::protocol::op::{Op, SERVICE_PREFIX};
 use crate::gateway::protocol::reply;
 
@@ -44,8 +44,9 @@ impl Client {
         } else {
             return;
         };
-        reply::message(
+        reply::message_on(
             &mut self.out,
+            &user_inboxes::unmap(&self.session, &answer.topic),
             &self.subscriptions[&tag].sid,
             &answer,
             "",

@@ -13,7 +13,7 @@ use super::jobs::JOB_PREFIX;
 use super::pending_requests::AnswerTarget;
 use super::presence::{self, set_presence};
 use super::streams::follows::CREDIT_PREFIX;
-use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to};
+use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to, user_inboxes};
 use crate::common::job_options;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::{NO_SERVICE, Publication};
@@ -70,8 +70,9 @@ impl Client {
             return false;
         };
         let reply_to = message.reply_to.as_ref().map_or("", Topic::as_str);
-        reply::message(
+        reply::message_on(
             &mut self.out,
+            &user_inboxes::unmap(&self.session, &message.topic),
             &inbox.sid,
             message,
             reply_to,
@@ -168,6 +169,9 @@ impl Client {
         }
         if subject.starts_with(JOB_PREFIX) {
             return self.serve_job_request(publication).map(|()| 0);
+        }
+        if request == "token" {
+            return self.renew_token(publication).map(|()| 0);
         }
         if subject == INFO {
             self.send_info(reply_to(publication)?);

@@ -111,15 +111,25 @@ impl PendingRequests {
             ),
             // Reports the members of a topic and then every change of them, until nobody listens.
             ("watch", Some(topic)) => {
-                let watched = WatchFilter::Topic(scope.clone(), Pattern::parse(topic)?);
-                let watching = WatchFeed::new(node, watched, builder.clone());
+                let topic = Pattern::parse(topic)?;
+                node.may_see_members(session.access(), scope, scope, &topic)?;
+                let watched = WatchFilter::Topic(scope.clone(), topic.clone());
+                let watching =
+                    WatchFeed::new(node, watched, builder.clone()).seen_by(session.access());
                 let (node, access, scope) = (node.clone(), session.access().clone(), scope.clone());
-                let sees = move || node.may_see(&access, &scope, Some(&scope)).is_ok();
+                let sees = move || {
+                    node.may_see_members(&access, &scope, &scope, &topic)
+                        .is_ok()
+                };
                 (Kind::Watch, watch(watching, sees))
             }
-            (name, _) => {
+            (name, topic) => {
                 let mut context = context.for_operation(session);
                 if name == "members" {
+                    // The operation checks this too, but its error would not be a refusal with a code.
+                    if let Some(Ok(topic)) = topic.map(Pattern::parse) {
+                        node.may_see_members(session.access(), scope, scope, &topic)?;
+                    }
                     context.own_members = Arc::new(members.collect());
                 }
                 let started =
@@ -163,7 +173,8 @@ impl PendingRequests {
         });
     }
 
-    /// Holds back what the client sends until it is known whether anybody subscribes to this topic.
+    /// Holds back what the client sends until `known` ends, for example until it is known whether anybody
+    /// subscribes to this topic.
     /// There is one such wait at most, because it holds back any further request.
     pub(super) fn hold(&mut self, topic: Topic, known: impl Future<Output = ()> + Send + 'static) {
         self.pending.push(PendingRequest {

@@ -3,6 +3,7 @@ use std::fmt::Display;
 use tidings::errors::ScopeError;
 
 use super::refusal::{Operation, Refusal};
+use crate::auth::TokenError;
 
 /// An error that is sent to the client as `-ERR`. It has the NATS server's text where there is one,
 /// because clients decide by the text what to do.
@@ -24,6 +25,10 @@ pub(crate) enum ClientError {
     ConnectTimeout,
     #[error("Authorization Violation")]
     NotAuthorized,
+    #[error("Authorization Violation: {0}")]
+    TokenRefused(TokenError),
+    #[error("User Authentication Expired")]
+    TokenExpired,
     #[error("Policy Required: this node does not know the policy of its cluster yet")]
     NoPolicy,
     #[error("Secure Connection - TLS Required")]
@@ -98,7 +103,10 @@ impl ClientError {
     /// The NATS server's name for the end of a connection with this error.
     pub(crate) fn close_reason(&self) -> &'static str {
         match self {
-            Self::NotAuthorized | Self::NoPolicy => "Authentication Failure",
+            Self::NotAuthorized | Self::TokenRefused(_) | Self::NoPolicy => {
+                "Authentication Failure"
+            }
+            Self::TokenExpired => "Authentication Expired",
             Self::TlsRequired => "TLS Handshake Failure",
             Self::InvalidProtocol => "Bad Client Protocol Version",
             Self::NoRespondersWithoutHeaders => "No Responders Requires Headers",

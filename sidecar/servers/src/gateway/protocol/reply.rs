@@ -31,11 +31,23 @@ pub(crate) fn message(
     reply_to: &str,
     takes_headers: bool,
 ) {
+    let topic = message.topic.as_str();
+    message_on(out, topic, sid, message, reply_to, takes_headers);
+}
+
+/// Like [`message`], with the topic as the client knows it.
+pub(crate) fn message_on(
+    out: &mut Output,
+    topic: &str,
+    sid: &str,
+    message: &Message,
+    reply_to: &str,
+    takes_headers: bool,
+) {
     /// Room for the verb, the separators, two sizes and the line ends.
     const FRAME_BYTES: usize = 64;
     let headers = message.headers.as_block();
     let has_headers = takes_headers && !headers.is_empty();
-    let topic = message.topic.as_str();
     let line_bytes = topic.len() + sid.len() + reply_to.len() + FRAME_BYTES;
     out.reserve(line_bytes + headers.len(), &message.payload);
 

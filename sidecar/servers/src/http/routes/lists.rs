@@ -77,7 +77,9 @@ async fn topics(invocation: Invocation) -> Result<Response, Error> {
 
 async fn members(invocation: Invocation) -> Result<Response, Error> {
     let request: ListMembers = parse(invocation.arguments(&parameters::<ListMembers>())?)?;
-    let scope = invocation.context.readable_scope(request.scope.clone())?;
+    let scope = invocation
+        .context
+        .scope_of_members(request.scope.clone(), &request.topic)?;
     let address = format!(
         "/v1/topics/{}/members?limit={}&scope={}{}",
         encoded(request.topic.as_str()),

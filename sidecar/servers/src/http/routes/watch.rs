@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::stream::{iter, unfold};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tidings::access::Denied;
 use tidings::view::WatchFilter;
 use tidings::{Pattern, Scope};
 use tokio::time::Instant;
@@ -72,32 +73,45 @@ async fn watch(
         let problem = "nodes: cannot be combined with a topic or a scope";
         return Err(Error::bad_request(problem));
     }
-    let (watched, scope) = match query.topic {
-        _ if query.nodes => (WatchFilter::Nodes, Some(caller.readable_scope(None)?)),
+    let watched = match query.topic {
+        _ if query.nodes => WatchFilter::Nodes,
         Some(topic) => {
-            let scope = caller.readable_scope(query.scope)?;
-            (WatchFilter::Topic(scope.clone(), topic), Some(scope))
+            WatchFilter::Topic(query.scope.unwrap_or_else(|| caller.home.clone()), topic)
         }
         None => match caller.readable_scopes(query.scope)? {
-            Some(scope) => (WatchFilter::Scope(scope.clone()), Some(scope)),
-            None => (WatchFilter::Everything, None),
+            Some(scope) => WatchFilter::Scope(scope),
+            None => WatchFilter::Everything,
         },
     };
+    check_view(&caller, &watched)?;
     let place = state.watchers.acquire(&caller.access)?;
-    let feed = WatchFeed::new(&state.node, watched, state.builder);
-    let events = unfold((feed, caller, scope), async |(mut feed, caller, scope)| {
-        let events = next(&mut feed, &caller, scope.as_ref()).await?;
-        Some((iter(events), (feed, caller, scope)))
-    });
+    let feed = WatchFeed::new(&state.node, watched.clone(), state.builder).seen_by(&caller.access);
+    let events = unfold(
+        (feed, caller, watched),
+        async |(mut feed, caller, watched)| {
+            let events = next(&mut feed, &caller, &watched).await?;
+            Some((iter(events), (feed, caller, watched)))
+        },
+    );
     Ok(events::response(events.flatten(), place))
 }
 
-/// Returns the next events. Returns `None` when the node leaves, or when the caller may no longer see
-/// the scope. No scope stands for all scopes.
-async fn next(feed: &mut WatchFeed, caller: &Caller, scope: Option<&Scope>) -> Option<Vec<Event>> {
+fn check_view(caller: &Caller, watched: &WatchFilter) -> Result<(), Denied> {
+    match watched {
+        WatchFilter::Topic(scope, topic) => caller
+            .scope_of_members(Some(scope.clone()), topic)
+            .map(drop),
+        WatchFilter::Scope(scope) => caller.check_view(Some(scope)),
+        WatchFilter::Nodes => caller.check_view(Some(&caller.home)),
+        _ => caller.check_view(None),
+    }
+}
+
+/// Returns the next events. Returns `None` when the node leaves, or when the caller may no longer see them.
+async fn next(feed: &mut WatchFeed, caller: &Caller, watched: &WatchFilter) -> Option<Vec<Event>> {
     let next = feed.next(Instant::now() + HEARTBEAT);
     let answers = caller.node.leaving().run_until_cancelled(next).await??;
-    caller.check_view(scope).ok()?;
+    check_view(caller, watched).ok()?;
     if answers.is_empty() {
         return Some(vec![Event::DEFAULT_KEEP_ALIVE]);
     }

@@ -52,6 +52,7 @@ fn row(operation: &Operation) -> String {
 fn key(right: Right) -> String {
     match right {
         Right::Submitter => "own job".to_owned(),
+        Right::ViewMembers => "`subscribe` with a signed token".to_owned(),
         Right::ViewScope => "`view = \"scope\"`".to_owned(),
         Right::ViewEverything => "`view = \"everything\"`".to_owned(),
         key => format!("`{key:?}`").to_lowercase(),

@@ -1,6 +1,7 @@
 //! `tidings policy`, and nodes whose own settings lack its rules.
 
 mod schedules;
+mod token_keys;
 
 use std::fs;
 
