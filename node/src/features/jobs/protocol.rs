@@ -139,6 +139,10 @@ pub(crate) enum Replication {
     Round(u64),
     /// The sender has the receiver's heads up to this round, and has sent its own.
     RoundConfirmed(u64),
+    /// Precedes a round, and asks for the heads of a node that the sender has lost within the hold.
+    Absent(NodeId),
+    /// The first job that this node owns for each of some keys, as far as the sender knows.
+    HeadsOfAbsent(NodeId, Vec<(LineId, Head)>),
 }
 
 /// A summary of the unfinished jobs that one store has with one serial key. A job is named by its order and id.

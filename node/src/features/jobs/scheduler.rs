@@ -255,7 +255,7 @@ impl Parts {
             JobMessage::Report(report) => self.dispatch.receive(ledger, node, report),
             JobMessage::Replication(message) => {
                 self.intake.receive(ledger, node, &message)?;
-                self.dispatch.serial.receive(node, &message);
+                self.dispatch.serial.receive(ledger, node, &message);
                 self.twins.receive(ledger, node, &message)?;
                 self.replicator.receive(ledger, limits, node, message)
             }

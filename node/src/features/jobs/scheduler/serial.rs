@@ -6,6 +6,9 @@
 //!
 //! Copies count too. So a job starts only after all connected holders have stored the end of the job before
 //! it, and the jobs of a crashed owner keep their places until another holder takes over.
+//!
+//! Two nodes that miss each other can both reach a majority, for example while a partition heals. So a round
+//! also brings the heads that peers have of absent nodes.
 
 mod line;
 mod rounds;
@@ -46,6 +49,8 @@ pub(super) struct Serial {
     pub(super) changed_queues: Vec<Queue>,
     /// The peers whose last heads are from an earlier channel.
     outdated: BTreeSet<NodeId>,
+    /// The pairs of a peer and another one to which its current heads have been passed on.
+    passed_on: BTreeSet<(NodeId, NodeId)>,
     /// The peers to expect after a restart. Jobs that arrive later may name holders that have left in good order.
     holders_at_start: Vec<NodeId>,
 }
@@ -114,6 +119,7 @@ impl Serial {
 
     pub(super) fn disconnect(&mut self, node: &NodeId) {
         self.rounds.disconnect(node);
+        self.passed_on.retain(|(of, to)| of != node && to != node);
         self.end_turns();
         for (id, line) in &mut self.lines {
             if line.outdate(node) {
@@ -142,14 +148,31 @@ impl Serial {
         }
     }
 
-    pub(super) fn receive(&mut self, node: &NodeId, message: &Replication) {
+    pub(super) fn receive(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        node: &NodeId,
+        message: &Replication,
+    ) {
         match message {
             Replication::Heads(heads) => {
+                self.passed_on.retain(|(of, _)| of != node);
                 for (id, head) in heads {
-                    // Only a faulty peer, or the healing of many partitions, exceeds the limit so far.
-                    if self.lines.len() < 4 * KEYS_MAX || self.lines.contains_key(id) {
-                        self.lines.entry(*id).or_default().set_head(node, *head);
-                        self.unreviewed.push(*id);
+                    if let Some(line) = self.line_to_change(*id) {
+                        line.set_head(node, *head);
+                    }
+                }
+            }
+            Replication::Absent(other) => {
+                self.pass_on_heads(&mut ledger.effects.before_commit, other, node)
+            }
+            Replication::HeadsOfAbsent(other, heads)
+                if ledger.peers.is_awaited(other, ledger.moment.now) =>
+            {
+                self.outdated.insert(other.clone());
+                for (id, head) in heads {
+                    if let Some(line) = self.line_to_change(*id) {
+                        line.set_head_of_absent(other, *head);
                     }
                 }
             }
@@ -161,7 +184,31 @@ impl Serial {
         }
     }
 
+    /// Returns the line for a peer's head. Only a faulty peer, or the healing of many partitions, exceeds the limit.
+    fn line_to_change(&mut self, id: LineId) -> Option<&mut Line> {
+        if self.lines.len() >= 4 * KEYS_MAX && !self.lines.contains_key(&id) {
+            return None;
+        }
+        self.unreviewed.push(id);
+        Some(self.lines.entry(id).or_default())
+    }
+
+    fn pass_on_heads(&mut self, output: &mut Output, of: &NodeId, to: &NodeId) {
+        let may_have_heads =
+            self.outdated.contains(of) || self.rounds.peers().any(|peer| peer == of);
+        if may_have_heads && self.passed_on.insert((of.clone(), to.clone())) {
+            let lines = self.lines.iter();
+            let heads: Vec<_> = lines
+                .filter_map(|(id, line)| Some((*id, line.head_of_owner(of)?)))
+                .collect();
+            for some in heads.chunks(BATCH_MAX) {
+                output.send(to, Replication::HeadsOfAbsent(of.clone(), some.to_vec()));
+            }
+        }
+    }
+
     fn forget_outdated(&mut self, node: &NodeId) {
+        self.passed_on.retain(|(of, _)| of != node);
         if self.outdated.remove(node) {
             self.end_turns();
             let lines = self.lines.iter_mut();
@@ -277,7 +324,7 @@ impl Serial {
             send_heads(&mut ledger.effects.before_commit, node, &early);
             send_heads(&mut ledger.effects.after_commit, node, &late);
         }
-        self.rounds.send(ledger);
+        self.rounds.send(ledger, &self.holders_at_start);
     }
 
     fn remove(&mut self, id: LineId) {

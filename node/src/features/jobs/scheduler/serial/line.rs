@@ -82,6 +82,22 @@ impl Line {
         }));
     }
 
+    /// Returns the head of a peer that owns a job with this key.
+    pub(super) fn head_of_owner(&self, node: &NodeId) -> Option<Head> {
+        let peer = self.heads.iter().find(|peer| peer.node == *node)?;
+        peer.head.first_owned.map(|_| peer.head)
+    }
+
+    /// Records the head of an absent peer, which a third node has passed on. If its job is new here, that peer
+    /// may not know of this node's jobs either. So the job counts as running, whatever its place.
+    pub(super) fn set_head_of_absent(&mut self, node: &NodeId, mut head: Head) {
+        if head.first_owned > self.head_of_owner(node).and_then(|known| known.first_owned) {
+            head.running = head.first_owned.map(|(_, job)| job);
+            self.set_head(node, Some(head));
+            self.outdate(node);
+        }
+    }
+
     /// Marks the head of a peer whose channel has ended. Returns whether it had one.
     pub(super) fn outdate(&mut self, node: &NodeId) -> bool {
         self.heads

@@ -115,13 +115,21 @@ impl Rounds {
         }
     }
 
-    pub(super) fn send(&mut self, ledger: &mut Ledger<'_>) {
+    pub(super) fn send(&mut self, ledger: &mut Ledger<'_>, holders_at_start: &[NodeId]) {
         let begins = std::mem::take(&mut self.is_requested);
+        let mut absent = BTreeSet::new();
         if begins {
+            absent = absent_peers(ledger, holders_at_start);
             self.last += 1;
             self.began = Some(ledger.moment.now);
         }
         for (node, peer) in &mut self.peers {
+            for other in &absent {
+                ledger
+                    .effects
+                    .before_commit
+                    .send(node, Replication::Absent(other.clone()));
+            }
             if begins {
                 ledger
                     .effects
@@ -146,15 +154,18 @@ impl Rounds {
 pub(super) fn may_be_cut_off(ledger: &Ledger<'_>, holders_at_start: &[NodeId]) -> bool {
     let now = ledger.moment.now;
     let peers = &ledger.peers;
-    let absent: BTreeSet<_> = holders_at_start
-        .iter()
-        .chain(peers.known())
-        .filter(|node| peers.is_awaited(node, now))
-        .collect();
     !ledger.knows_peers()
-        || absent.len() > peers.connected().count()
+        || absent_peers(ledger, holders_at_start).len() > peers.connected().count()
         || (ledger.moment.awaits_links || ledger.moment.is_in_minority)
             && peers.is_within_first_hold(now)
+}
+
+fn absent_peers(ledger: &Ledger<'_>, holders_at_start: &[NodeId]) -> BTreeSet<NodeId> {
+    let known = holders_at_start.iter().chain(ledger.peers.known());
+    known
+        .filter(|node| ledger.peers.is_awaited(node, ledger.moment.now))
+        .cloned()
+        .collect()
 }
 
 /// The hold may be zero, but a peer needs time to answer.

@@ -96,6 +96,31 @@ fn smaller_side_begins_no_turn_within_the_hold() {
 }
 
 #[test]
+fn two_majorities_that_share_a_node_do_not_overlap() {
+    let mut cluster = with_workers(3);
+    cluster.isolate(0);
+    cluster.link(0..2);
+    let [first, _] = [0, 2].map(|node| {
+        cluster.unix -= Duration::from_millis(100);
+        cluster
+            .receipt(
+                node,
+                NewJob {
+                    spec: Spec {
+                        copies: 1,
+                        ..Spec::clone(&turn("a").spec)
+                    }
+                    .into(),
+                    ..job()
+                },
+                None,
+            )
+            .id
+    });
+    assert_eq!(offered(&cluster), [first]);
+}
+
+#[test]
 fn node_of_release_0_4_holds_no_serial_job() {
     let mut cluster = Cluster::unlinked(2);
     cluster.older.push(1);
