@@ -62,6 +62,7 @@ async fn one_of_racing_writers_gets_a_name_and_a_waiting_reader_finds_it() {
         let mut writer = opened.into_iter().flatten().next().unwrap();
         writer.push(turn.to_string()).unwrap();
         writer.finish();
+        assert!(find(reader, "chat.42").await.unwrap().has_ended);
         let id = last.insert(found.unwrap().id);
         assert_eq!(
             rest(&mut reader.follow(id, 0).unwrap()).await,
@@ -78,7 +79,6 @@ async fn one_of_racing_writers_gets_a_name_and_a_waiting_reader_finds_it() {
         cluster.nodes()[0].view().topics_count() == 1
     })
     .await;
-    assert!(find(&sessions[0], "chat.42").await.unwrap().has_ended);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -27,7 +27,7 @@ use crate::features::claims::ticket::{Name, Ticket};
 pub struct FoundStream {
     /// Its id, with which to follow or stop it.
     pub id: StreamId,
-    /// Whether it has ended, as far as this node knows.
+    /// Whether it has ended. A search that may wait can miss an end within the last milliseconds.
     pub has_ended: bool,
 }
 

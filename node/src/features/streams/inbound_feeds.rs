@@ -18,7 +18,7 @@ use super::chunk_log::StreamSlice;
 use super::inbound_feed::{InboundFeed, Stop};
 use super::stream_id::StreamId;
 use super::wire::{
-    FeedStatuses, FeedUpdate, FeedUpdates, FrameHeader, READERS_MAX, RENEWAL_INTERVAL, Run,
+    Action, FeedStatuses, FeedUpdate, FeedUpdates, FrameHeader, READERS_MAX, RENEWAL_INTERVAL, Run,
 };
 use crate::core::broker::Broker;
 use crate::core::questions::Body;
@@ -189,6 +189,7 @@ impl InboundFeeds {
         if is_lost {
             sleep(ASK_AGAIN).await;
         }
+        let repeats_closes = is_lost && self.broker.is_live_or_held(&run.0, run.1);
         let statuses = FeedStatuses::decode(&reply.unwrap_or_default());
         let mut statuses = statuses.into_iter().flat_map(|statuses| statuses.0);
         let now = Instant::now();
@@ -200,6 +201,13 @@ impl InboundFeeds {
         for (update, number) in batch {
             let status = statuses.next();
             let Some(entry) = source.entries.get_mut(&update.feed) else {
+                // A feed's last update confirms the chunks that a waiting writer's node still keeps.
+                if repeats_closes
+                    && update.action == Action::Close
+                    && source.closed.len() < READERS_MAX
+                {
+                    source.closed.push(update);
+                }
                 continue;
             };
             let is_awaited = entry.feed.idle_at_update < entry.awaited_update;

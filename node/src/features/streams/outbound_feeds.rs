@@ -156,11 +156,14 @@ impl<L: Lanes> OutboundFeeds<L> {
     /// Closes the feeds whose readers have vanished. A reader on a held node still waits, so a drain must too.
     pub(super) fn expire(&mut self, now: Instant, is_held: impl Fn(&Run) -> bool) {
         let mut expired = Vec::new();
-        for (stream, feeds) in &self.by_stream {
-            let old = feeds
-                .iter()
-                .filter(|((run, _), feed)| feed.renewed_at + LEASE <= now && !is_held(run));
-            expired.extend(old.map(|(reader, _)| (*stream, reader.clone())));
+        for (stream, feeds) in &mut self.by_stream {
+            for (reader @ (run, _), feed) in feeds {
+                if is_held(run) {
+                    feed.renewed_at = now;
+                } else if feed.renewed_at + LEASE <= now {
+                    expired.push((*stream, reader.clone()));
+                }
+            }
         }
         for (stream, reader) in expired {
             self.close(stream, &reader);
