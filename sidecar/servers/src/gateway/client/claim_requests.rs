@@ -52,6 +52,14 @@ impl Client {
         Some(elapsed)
     }
 
+    /// Keeps the claims while the node works through a long input, behind which a PING may wait.
+    pub(in crate::gateway) fn extend_claims(&mut self) {
+        self.claims.hold_back();
+        if let Some(event) = self.claims.next().now_or_never() {
+            self.handle_claim_event(event);
+        }
+    }
+
     pub(in crate::gateway) fn handle_claim_event(&mut self, event: ClaimEvent) {
         self.write_claim_event(event);
         // Many claims change at once when a node returns, and one write can carry many notices.
