@@ -42,12 +42,12 @@ async fn events_carry_split_characters_and_carriage_returns() {
     for (query, expected) in [
         (
             "",
-            "data: a\nid: 0:1\n\nevent: binary\ndata: DQ==\nid: 0:2\n\ndata:  b\nid: 0:4\n\ndata: €\nid: 2",
+            "data: a\nid: 1000000000000001\n\nevent: binary\ndata: DQ==\nid: 1000000000000002\n\ndata:  b\nid: 1000000000000004\n\ndata: €\nid: 2",
         ),
-        ("from=0:4", "data: €\nid: 2"),
+        ("from=1000000000000004", "data: €\nid: 2"),
         (
             "format=json",
-            "data: \"a\\r b\"\nid: 0:4\n\ndata: \"€\"\nid: 2",
+            "data: \"a\\r b\"\nid: 1000000000000004\n\ndata: \"€\"\nid: 2",
         ),
         ("format=chunks&from=1", "event: binary\ndata: gqw=\nid: 2"),
     ] {

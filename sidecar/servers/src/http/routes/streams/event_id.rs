@@ -1,4 +1,7 @@
-//! The IDs of a stream's events, such as `7`, `7:12` or `n1-1764182400000-3/7`.
+//! The IDs of a stream's events, such as `7` or `n1-1764182400000-3/7`.
+//!
+//! Released programs parse the ID as a number. So a position within a chunk is a number too, beyond all offsets:
+//! `1000000000700012` stands for 12 bytes of the chunk at offset 7.
 
 use std::fmt;
 
@@ -42,10 +45,12 @@ impl EventId {
         {
             return None;
         }
-        let (offset, bytes) = position.split_once(':').unwrap_or((position, "0"));
-        let position = Position {
-            offset: offset.parse().ok()?,
-            bytes: bytes.parse().ok()?,
+        let position = match position.parse::<u64>().ok()? {
+            number @ 1_000_000_000_000_001..2_000_000_000_000_000 => Position {
+                offset: number / 100_000 % 10_000_000_000,
+                bytes: (number % 100_000) as usize,
+            },
+            offset => Position::before(offset),
         };
         Some(Self { stream, position })
     }
@@ -58,7 +63,7 @@ impl fmt::Display for EventId {
         }
         match self.position {
             Position { offset, bytes: 0 } => write!(f, "{offset}"),
-            Position { offset, bytes } => write!(f, "{offset}:{bytes}"),
+            Position { offset, bytes } => write!(f, "1{offset:010}{bytes:05}"),
         }
     }
 }
