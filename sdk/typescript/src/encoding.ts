@@ -19,6 +19,19 @@ export function encode(payload: unknown): Encoded {
   return toJson(payload);
 }
 
+/** Encodes the chunks of one stream. UTF-8 has no form for half a surrogate pair, so that waits for the next text. */
+export class ChunkEncoder {
+  #half = "";
+
+  encode(chunk: unknown): Encoded {
+    if (typeof chunk !== "string") return encode(chunk);
+    const text = this.#half + chunk;
+    const last = text.slice(-1);
+    this.#half = /[\uD800-\uDBFF]/.test(last) ? last : "";
+    return this.#half ? text.slice(0, -1) : text;
+  }
+}
+
 export function toJson(payload: unknown): string {
   let json: string | undefined;
   try {

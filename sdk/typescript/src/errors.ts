@@ -66,7 +66,7 @@ export class StreamFailedError extends TidingsError {
     const ending =
       state === "failed"
         ? `has failed: ${reason ?? "no reason was given"}`
-        : "was aborted, because its writer has lost its node";
+        : "was aborted, because its writer or the writer's node is gone";
     super("stream_failed", `the stream ${id} ${ending}`);
     this.state = state;
     this.reason = reason;

@@ -2,7 +2,7 @@
 
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
-import { encode, type Encoded } from "./encoding.js";
+import { ChunkEncoder, encode, type Encoded } from "./encoding.js";
 import * as errors from "./errors.js";
 import { describe, invalid, StreamFailedError, TidingsError } from "./errors.js";
 import type { Observer } from "./link.js";
@@ -38,6 +38,7 @@ export class StreamWriter implements AsyncDisposable {
   readonly id: string;
   readonly #connection: Connection;
   readonly #observer: Observer = { isBusy: () => true };
+  readonly #encoder = new ChunkEncoder();
   readonly #epoch: number;
   /** The writes that wait for a reader take turns, because the node holds back only a few of them. */
   readonly #turns: Turns | undefined;
@@ -104,7 +105,7 @@ export class StreamWriter implements AsyncDisposable {
 
   /** Adds a chunk, and returns when the node has it. */
   async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
-    const data = encode(chunk);
+    const data = this.#encoder.encode(chunk);
     await this.#inTurn(options, (options) => this.#request("push", data, options));
   }
 

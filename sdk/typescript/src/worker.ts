@@ -3,7 +3,7 @@
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { StopEvent } from "./answers.js";
 import type { Connection, Listener } from "./connection.js";
-import { encode, type Encoded } from "./encoding.js";
+import { ChunkEncoder, encode, type Encoded } from "./encoding.js";
 import { describe, disconnected, invalid, StreamStoppedError, TidingsError, warn } from "./errors.js";
 import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
@@ -55,6 +55,7 @@ export class Job extends Envelope {
   readonly #link: Link;
   readonly #requests: Requests;
   readonly #epoch: number;
+  readonly #encoder = new ChunkEncoder();
   readonly #stopped = new AbortController();
   #isAnswered = false;
 
@@ -84,7 +85,8 @@ export class Job extends Envelope {
   async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
     this.signal.throwIfAborted();
     if (this.#isAnswered) throw invalid(`the attempt at the job ${this.id} has already ended`);
-    await this.#requests.call(`${this.received.reply}.write`, encode(chunk), { ...options, isImmediate: true });
+    const data = this.#encoder.encode(chunk);
+    await this.#requests.call(`${this.received.reply}.write`, data, { ...options, isImmediate: true });
   }
 
   /** @internal */

@@ -62,6 +62,9 @@ test("text is intact however it was cut, from any offset and across a reconnect"
     }
     assert.equal(start, text);
   }
+  const halves = await alice.stream();
+  await halves.writeAll(text.split(""));
+  assert.equal(await readAll(bob.follow(halves.id)), text);
 });
 
 test("a name has one writer at a time, and leads readers to its newest stream", async (t) => {
