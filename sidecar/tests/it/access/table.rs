@@ -113,15 +113,12 @@ async fn by_nats(server: &mut TestServer, who: &str, operation: &str) -> char {
         return verdict(&client.ask("").await);
     }
     if let Some(topic) = operation.strip_prefix("subscribe ") {
-        let before = node
-            .local_members(&Scope::default(), &topic.parse().unwrap())
-            .len();
+        // The subscription of an earlier client may still be ending, so only new members count.
+        let members = || node.local_members(&Scope::default(), &topic.parse().unwrap());
+        let before = members();
         let outcome = verdict(&client.ask(&format!("SUB {topic} 1\r\n")).await);
-        let after = node
-            .local_members(&Scope::default(), &topic.parse().unwrap())
-            .len();
         assert_eq!(
-            after - before,
+            members().iter().filter(|one| !before.contains(one)).count(),
             usize::from(outcome == '+'),
             "{who}: {operation}"
         );
