@@ -65,7 +65,9 @@ impl Writer {
     }
 
     async fn write_named(&self, session: &Session, name: &str) {
-        let record = name_recorder(&self.journal);
+        let Some(record) = name_recorder(self.plan.host, &self.journal) else {
+            return;
+        };
         record(NameEvent::Opening {
             host: self.plan.host,
             name: name.into(),
@@ -192,7 +194,9 @@ pub async fn find(node: Node, plan: FinderPlan, journal: Journal) {
     let Some((session, _inbox)) = open_unrecorded(&node) else {
         return;
     };
-    let record = name_recorder(&journal);
+    let Some(record) = name_recorder(plan.host, &journal) else {
+        return;
+    };
     record(NameEvent::Finding(plan.clone()));
     let wait = Duration::from_millis(plan.wait_ms);
     let found = session.find_stream(&plan::topic(&plan.name), None, wait);
@@ -204,10 +208,10 @@ pub async fn find(node: Node, plan: FinderPlan, journal: Journal) {
     }
 }
 
-/// Returns a function that records the events of a new client.
-fn name_recorder(journal: &Journal) -> impl Fn(NameEvent) {
-    let client = journal.truth(|truth| truth.step);
-    move |event| journal.record(TraceEvent::Name { client, event })
+/// Returns a function that records the events of a new client, or none if its node has begun to leave.
+fn name_recorder(host: usize, journal: &Journal) -> Option<impl Fn(NameEvent)> {
+    let client = journal.truth(|truth| truth.run(host).map(|_| truth.step))?;
+    Some(move |event| journal.record(TraceEvent::Name { client, event }))
 }
 
 /// Returns the content of a chunk.
