@@ -61,7 +61,7 @@ fn example_has_every_setting_and_no_other() {
     let example = printed(&["config", "example"]);
     let all = uncommented(&example, |_| true);
     let mut shown: Value = toml::from_str(&all).unwrap();
-    for list in ["identities", "roles", "rates"] {
+    for list in ["identities", "token_keys", "roles", "rates"] {
         assert!(shown.as_object_mut().unwrap().remove(list).is_some());
     }
     let (shown, known) = (keys("", &shown), keys("", &defaults()));

@@ -27,10 +27,10 @@ pub struct TokenKeyConfig {
     pub name: String,
     /// The roles that its tokens may name.
     pub roles: BTreeSet<String>,
-    /// A random text of at least 32 bytes, which the application also has.
+    /// A random text of at least 32 bytes, which the application also has. `secret_file` names a file with it instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Instead of a secret: a public key or a certificate in PEM, or one JWK.
+    /// Instead of a secret: a public key or a certificate in PEM, or one JWK. `public_key_file` names a file with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<String>,
     /// The only algorithm that the key accepts. Default: the usual one for its kind, such as `HS256`.

@@ -48,6 +48,11 @@ const SOURCES: &[(&str, &str, &str)] = &[
     ("[links]", "transport/src/config.rs", "Config"),
     ("[links]", "transport/src/config.rs", "LinkOptions"),
     ("[[identities]]", AUTH, "IdentityConfig"),
+    (
+        "[[token_keys]]",
+        "sidecar/servers/src/auth/tokens/keys.rs",
+        "TokenKeyConfig",
+    ),
     ("[roles.agents]", AUTH, "RoleConfig"),
     ("[[rates]]", "node/src/features/rates.rs", "RateRule"),
 ];
@@ -78,6 +83,13 @@ identities.password = "$argon2id$…"
 identities.token = "sha256:…"
 identities.nkey = "U…"
 identities.anonymous = true
+token_keys.name = "web"
+token_keys.roles = ["agents"]
+token_keys.secret = "…"
+token_keys.public_key = "MCowBQYDK2VwAyEAQGnlwUc4EWifV1Z1Zwq2Vlq1PLw57ut35DSf3Ee2qK4="
+token_keys.algorithm = "EdDSA"
+token_keys.audience = "tidings"
+token_keys.submit_jobs = true
 roles.agents.scope = "research"
 roles.agents.publish = { allow = ["kb.>"], deny = ["kb.admin.>"] }
 roles.agents.subscribe = ["news.>", "tasks.> workers"]
