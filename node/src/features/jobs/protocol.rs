@@ -141,7 +141,7 @@ pub(crate) enum Replication {
     RoundConfirmed(u64),
     /// Precedes a round, and asks for the heads of a node that the sender has lost within the hold.
     Absent(NodeId),
-    /// The first job that this node owns for each of some keys, as far as the sender knows.
+    /// The first job that this node owns for each of some keys, as far as the sender knows. An empty list only names the node.
     HeadsOfAbsent(NodeId, Vec<(LineId, Head)>),
 }
 

@@ -47,7 +47,7 @@ pub(super) struct Serial {
     last_turn: u64,
     /// The queues whose turns have changed since the dispatch last looked.
     pub(super) changed_queues: Vec<Queue>,
-    /// The peers whose last heads are from an earlier channel.
+    /// The peers whose last heads are from an earlier channel, or from a third node.
     outdated: BTreeSet<NodeId>,
     /// The pairs of a peer and another one to which its current heads have been passed on.
     passed_on: BTreeSet<(NodeId, NodeId)>,
@@ -169,7 +169,9 @@ impl Serial {
             Replication::HeadsOfAbsent(other, heads)
                 if ledger.peers.is_awaited(other, ledger.moment.now) =>
             {
-                self.outdated.insert(other.clone());
+                if self.outdated.insert(other.clone()) {
+                    self.end_turns();
+                }
                 for (id, head) in heads {
                     if let Some(line) = self.line_to_change(*id) {
                         line.set_head_of_absent(other, *head);
@@ -178,7 +180,12 @@ impl Serial {
             }
             Replication::Hello(Some(_)) => self.forget_outdated(node),
             Replication::Hello(None) => self.disconnect(node),
-            Replication::Round(number) => self.rounds.receive_question(node, *number),
+            Replication::Round(number) => {
+                let is_first = self.rounds.receive_question(node, *number);
+                if is_first {
+                    self.introduce_peers(&mut ledger.effects.before_commit, node);
+                }
+            }
             Replication::RoundConfirmed(number) => self.rounds.receive_answer(node, *number),
             _ => {}
         }
@@ -191,6 +198,18 @@ impl Serial {
         }
         self.unreviewed.push(id);
         Some(self.lines.entry(id).or_default())
+    }
+
+    /// Names the other nodes to a peer, which may be too new to know that it misses them.
+    fn introduce_peers(&self, output: &mut Output, to: &NodeId) {
+        let with_own_heads = self.outdated.iter().filter(|node| {
+            self.lines
+                .values()
+                .any(|line| line.head_of_owner(node).is_some())
+        });
+        for other in self.rounds.peers().chain(with_own_heads) {
+            output.send(to, Replication::HeadsOfAbsent(other.clone(), Vec::new()));
+        }
     }
 
     fn pass_on_heads(&mut self, output: &mut Output, of: &NodeId, to: &NodeId) {
@@ -324,7 +343,7 @@ impl Serial {
             send_heads(&mut ledger.effects.before_commit, node, &early);
             send_heads(&mut ledger.effects.after_commit, node, &late);
         }
-        self.rounds.send(ledger, &self.holders_at_start);
+        self.rounds.send(ledger, &self.outdated);
     }
 
     fn remove(&mut self, id: LineId) {

@@ -30,6 +30,8 @@ struct PeerHead {
     head: Head,
     /// Whether the channel that has brought it has ended.
     is_outdated: bool,
+    /// Whether a third node has passed it on. It goes no further, or new nodes would keep it alive for ever.
+    is_second_hand: bool,
 }
 
 impl Line {
@@ -79,12 +81,16 @@ impl Line {
             node: node.clone(),
             head,
             is_outdated: false,
+            is_second_hand: false,
         }));
     }
 
-    /// Returns the head of a peer that owns a job with this key.
+    /// Returns the head that a peer has sent itself, if it owns a job with this key.
     pub(super) fn head_of_owner(&self, node: &NodeId) -> Option<Head> {
-        let peer = self.heads.iter().find(|peer| peer.node == *node)?;
+        let peer = self
+            .heads
+            .iter()
+            .find(|peer| peer.node == *node && !peer.is_second_hand)?;
         peer.head.first_owned.map(|_| peer.head)
     }
 
@@ -93,8 +99,14 @@ impl Line {
     pub(super) fn set_head_of_absent(&mut self, node: &NodeId, mut head: Head) {
         if head.first_owned > self.head_of_owner(node).and_then(|known| known.first_owned) {
             head.running = head.first_owned.map(|(_, job)| job);
-            self.set_head(node, Some(head));
-            self.outdate(node);
+            self.set_head(node, None);
+            self.heads.push(PeerHead {
+                node: node.clone(),
+                head,
+                is_outdated: true,
+                is_second_hand: true,
+            });
+            self.ignore_copies_of(node);
         }
     }
 

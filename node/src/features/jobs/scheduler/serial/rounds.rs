@@ -31,6 +31,7 @@ struct Peer {
     is_hung: bool,
     /// Its last question, until that is answered.
     question: Option<u64>,
+    has_asked: bool,
 }
 
 impl Rounds {
@@ -97,10 +98,12 @@ impl Rounds {
         self.peers.keys()
     }
 
-    pub(super) fn receive_question(&mut self, node: &NodeId, round: u64) {
-        if let Some(peer) = self.peers.get_mut(node) {
+    /// Returns whether this is the peer's first question on its channel.
+    pub(super) fn receive_question(&mut self, node: &NodeId, round: u64) -> bool {
+        self.peers.get_mut(node).is_some_and(|peer| {
             peer.question = Some(round);
-        }
+            !std::mem::replace(&mut peer.has_asked, true)
+        })
     }
 
     pub(super) fn receive_answer(&mut self, node: &NodeId, round: u64) {
@@ -115,11 +118,11 @@ impl Rounds {
         }
     }
 
-    pub(super) fn send(&mut self, ledger: &mut Ledger<'_>, holders_at_start: &[NodeId]) {
+    pub(super) fn send(&mut self, ledger: &mut Ledger<'_>, outdated: &BTreeSet<NodeId>) {
         let begins = std::mem::take(&mut self.is_requested);
         let mut absent = BTreeSet::new();
         if begins {
-            absent = absent_peers(ledger, holders_at_start);
+            absent = absent_peers(ledger, outdated);
             self.last += 1;
             self.began = Some(ledger.moment.now);
         }
@@ -160,8 +163,12 @@ pub(super) fn may_be_cut_off(ledger: &Ledger<'_>, holders_at_start: &[NodeId]) -
             && peers.is_within_first_hold(now)
 }
 
-fn absent_peers(ledger: &Ledger<'_>, holders_at_start: &[NodeId]) -> BTreeSet<NodeId> {
-    let known = holders_at_start.iter().chain(ledger.peers.known());
+/// Returns the nodes that are awaited, among the former peers and these others.
+fn absent_peers<'a>(
+    ledger: &'a Ledger<'_>,
+    others: impl IntoIterator<Item = &'a NodeId>,
+) -> BTreeSet<NodeId> {
+    let known = others.into_iter().chain(ledger.peers.known());
     known
         .filter(|node| ledger.peers.is_awaited(node, ledger.moment.now))
         .cloned()
