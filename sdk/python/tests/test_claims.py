@@ -103,6 +103,15 @@ async def test_extensions_keep_a_claim_while_the_node_answers_no_ping(servers, m
         assert not notified.held and not other.held
 
 
+async def test_many_releases_do_not_all_queue_before_a_renewal(servers):
+    async with tidings.connect(servers[0]) as agent:
+        claims = await asyncio.gather(*(agent.claim(f"many.{number}", ttl=LONG) for number in range(600)))
+        # This request takes the same place in the connection as a renewal would.
+        *_, receipt = await asyncio.gather(*(claim.release() for claim in claims), agent.publish("many.599"))
+        assert receipt.local == 1
+        assert (await agent.publish("many.599")).local == 0
+
+
 async def test_blocked_loop_loses_its_claims_and_cannot_overlook_that(servers, caplog):
     async with tidings.connect(servers[0]) as agent:
         lasting = await agent.claim("lasting", ttl=LONG)

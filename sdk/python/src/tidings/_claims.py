@@ -91,16 +91,20 @@ class Claim:
         self._lease.expire_if_due()
         unseen = None if self._is_end_seen or self._end is _RELEASED else self._end
         self._is_end_seen = True
-        self._leave()
+        self._finish(_RELEASED)
         # A claim on a silent node ends by itself, so a longer wait would gain nothing.
         expiry = self._connection.loop.time() + self._lease.ttl
         try:
-            await self._connection.wait(self._session.round_trip(), min(deadline, expiry), "the node")
+            async with self._connection.turn(self._registry.releases, min(deadline, expiry)):
+                self._leave()
+                await self._connection.wait(self._session.round_trip(), min(deadline, expiry), "the node")
         except DisconnectedError:
             pass
         except errors.TimeoutError:
             if deadline < expiry and not unseen:
                 raise
+        finally:
+            self._leave()
         if unseen:
             raise self._loss(unseen)
 
@@ -220,6 +224,8 @@ class Claims(Observer):
         self.connection = subscriptions.connection
         self.on_gap = on_gap
         self.leases = Leases(self.connection)
+        self.releases = asyncio.Semaphore(256)
+        """Limits the releases under way, because the renewal of the other claims waits behind them."""
         self.subscribed: set[Claim] = set()
         """The claims that the node knows, including the lost ones that the program has not released yet."""
         self.connection.observers[self] = None
