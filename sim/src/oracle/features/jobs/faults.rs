@@ -42,12 +42,14 @@ pub(super) struct Faults {
     absences: BTreeMap<(usize, usize), Option<Duration>>,
     /// The same for each host whose store is failing.
     failing: BTreeMap<usize, Option<Duration>>,
-    /// The same for stores that no longer fail, while peers may not know: the news is stuck on a slow
-    /// path, or the node has ended.
+    /// The same for stores that no longer fail or are linked again, while peers may not know: the news is
+    /// stuck on a slow path, or the node has ended.
     recovered: Vec<Duration>,
     full: BTreeSet<usize>,
     is_cut: bool,
     have_paths_changed: bool,
+    /// The number of sessions that flood now.
+    floods: usize,
     calm_before: Vec<Range<Duration>>,
     calm_since: Option<Duration>,
     outages: Vec<Duration>,
@@ -110,6 +112,7 @@ impl Faults {
             full: BTreeSet::new(),
             is_cut: false,
             have_paths_changed: false,
+            floods: 0,
             calm_before: Vec::new(),
             calm_since: None,
             outages: Vec::new(),
@@ -183,7 +186,14 @@ impl Faults {
                     self.lose_store(host, now);
                 }
             }
-            TraceEvent::Frozen { .. } | TraceEvent::Flooding { .. } => self.has_other_faults = true,
+            TraceEvent::Frozen { .. } => self.has_other_faults = true,
+            TraceEvent::Flooding { flooding, .. } => {
+                self.has_other_faults = true;
+                self.floods = match flooding {
+                    true => self.floods + 1,
+                    false => self.floods.saturating_sub(1),
+                };
+            }
             TraceEvent::Fault { cut, .. } => {
                 self.is_cut = cut;
                 self.has_other_faults |= cut;
@@ -220,7 +230,9 @@ impl Faults {
                 let due = now + self.hold - TOLERANCE;
                 for peer in (0..self.hosts).filter(|peer| *peer != host) {
                     if peers.contains(&peer) || self.is_retired(peer, truth) {
-                        self.absences.remove(&(host, peer));
+                        let due = self.absences.remove(&(host, peer)).flatten();
+                        let is_congested = self.have_paths_changed && self.floods > 0;
+                        self.recovered.extend(due.filter(|_| is_congested));
                     } else {
                         self.absences.entry((host, peer)).or_insert(Some(due));
                     }
