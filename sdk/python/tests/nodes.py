@@ -99,6 +99,11 @@ class Node:
         self.config.write_text(settings)
         self.process.send_signal(signal.SIGHUP)
 
+    def pause(self) -> None:
+        """Returns only when all threads have stopped, which can take a while on a busy machine."""
+        self.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
+
     def kill(self) -> None:
         if self.process:
             self.process.kill()

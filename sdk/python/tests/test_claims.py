@@ -136,7 +136,7 @@ async def test_holder_notices_a_frozen_or_dead_node_and_only_the_standby_goes_on
             lasting = await agent.claim("lasting", ttl=LONG)
             standby = asyncio.create_task(agent.claim("lasting", ttl=LONG))
             brief = await agent.claim("brief", ttl=1)
-            node.process.send_signal(signal.SIGSTOP)
+            node.pause()
             assert [message async for message in brief] == []
             assert (await brief.lost()).code == "expired"
             node.kill()

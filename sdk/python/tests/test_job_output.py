@@ -88,7 +88,7 @@ async def test_output_continues_or_restarts_after_a_fault(tmp_path, fault):
             rest = asyncio.create_task(read(chunks))
             if fault == "pause":
                 async with boss.watch("nobody") as watch:
-                    n2.process.send_signal(signal.SIGSTOP)
+                    n2.pause()
                     await anext(event async for event in watch if event.kind == "node-down")
                 n2.process.send_signal(signal.SIGCONT)
             else:

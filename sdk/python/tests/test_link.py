@@ -28,8 +28,7 @@ async def test_every_call_keeps_its_own_timeout_while_the_node_is_frozen_or_down
             errors = await asyncio.gather(*(call(timeout=0.2) for call in calls), return_exceptions=True)
             assert [(call, error) for call, error in zip(calls, errors, strict=True) if type(error) not in kinds] == []
 
-        node.process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
+        node.pause()
         worker = agent.worker("work")(print)
         patient_lists = asyncio.gather(*(agent.agents() for _ in range(10)))
         writes = [functools.partial(writer.write, "chunk") for writer in writers]
@@ -50,7 +49,7 @@ async def test_every_call_keeps_its_own_timeout_while_the_node_is_frozen_or_down
 async def test_agent_leaves_a_frozen_node_that_has_not_read_its_messages(tmp_path):
     with cluster(tmp_path, 2) as (n1, n2):
         agent = await tidings.connect([n1.client, n2.client], ping_interval=0.5, dont_randomize=True, connect_timeout=1)
-        n1.process.send_signal(signal.SIGSTOP)
+        n1.pause()
         joins = []
         while agent.node == "n1":
             joins.append(asyncio.create_task(agent.join("a")))
@@ -66,7 +65,7 @@ async def test_agent_that_closes_while_its_node_is_frozen_does_not_stay_a_member
     with cluster(tmp_path) as (node,):
         agent = await tidings.connect(node.client)
         await agent.join("a")
-        node.process.send_signal(signal.SIGSTOP)
+        node.pause()
         while agent.nats.pending_data_size < 500_000:
             await agent.publish("nobody", bytes(100_000), confirm=False)
             await asyncio.sleep(0.001)

@@ -84,7 +84,7 @@ async def test_calls_end_when_the_node_dies_and_old_acks_do_not_reach_new_messag
             first = asyncio.create_task(asker.ask_all("a"))
             old = await anext(messages)
 
-            node.process.send_signal(signal.SIGSTOP)
+            node.pause()
             with_key = asyncio.create_task(agent.submit("job", key="k"))
             without_key = asyncio.create_task(agent.submit("job"))
             await agent.publish("b", confirm=False)

@@ -157,7 +157,7 @@ async def test_stream_outlasts_an_outage_and_a_drain_of_its_node(tmp_path):
                 await stream.write(b"a\xc3")
                 chunks = reader.follow(stream.id)
                 assert (await anext(chunks)).text() == "a"
-                n1.process.send_signal(signal.SIGSTOP)
+                n1.pause()
                 following = asyncio.gather(anext(chunks), anext(reader.follow(stream.id, 1)))
                 probe = await reader.nats.request(f"$TIDINGS.stream.{stream.id}", b'{"push": true}', PATIENCE)
                 assert b"unreachable" in probe.data
