@@ -179,7 +179,7 @@ impl Identities {
         let _ = self.change(|sources| sources.home = Some(home.clone()));
     }
 
-    /// Adds the identities and keys of a policy, in place of those of the former one.
+    /// Replaces the previous policy's identities and keys with this policy's.
     pub(crate) fn apply_policy(
         &self,
         policy: Policy,

@@ -13,7 +13,7 @@ use super::rights::Rights;
 
 /// An end user of an application, whom neither the application nor its other users trust.
 ///
-/// Whatever its rights say, the [access of a user](crate::access::Access::of_user):
+/// These restrictions apply to [a user](crate::access::Access::of_user) with any rights. A user:
 ///
 /// - subscribes only to its [own reply inboxes](Self::inbox_prefix), names only these as reply topics, and
 ///   publishes on an inbox only to [answer a request](crate::access::Permissions::responses);

@@ -89,7 +89,7 @@ fn documented_roles() -> BTreeMap<String, RoleConfig> {
             .filter_map(|block| block.strip_prefix("toml"));
         blocks.extend(of_page.map(|block| (page.clone(), block.to_owned())));
     }
-    // Roles mean less to users with signed tokens. `tokens` tries those of the manual.
+    // Users with signed tokens have further restrictions, so the module `tokens` tests their roles.
     blocks.retain(|(_, block)| !block.contains("{user}"));
     let mut roles = BTreeMap::new();
     for (page, block) in blocks.iter().filter(|(_, block)| block.contains("[roles.")) {

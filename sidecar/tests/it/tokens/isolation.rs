@@ -1,4 +1,4 @@
-//! What users can do, and what they cannot do to each other.
+//! The rights of users with signed tokens, and their isolation from each other.
 
 use tidings::streams::NamedStreamOptions;
 use tidings::{Delivery, LocalCluster};

@@ -1,4 +1,4 @@
-//! Maps the reply inboxes of a client with a signed token to those of its user, and back.
+//! Translates between a client's `_INBOX.x` and `_INBOX.user:alice.x`, if it has a signed token.
 //!
 //! The library gives a user only the inboxes below its own prefix. With this mapping, NATS libraries
 //! need no setting for that, and a foreign inbox that a client names becomes one of its own.

@@ -64,7 +64,7 @@ struct Asking<'a> {
     pattern: &'a Pattern,
 }
 
-/// What an agent gets when it picks up a job.
+/// The answer to an agent that picks up a job.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Pickup {
     pub(crate) job: Option<JobResult>,
