@@ -29,6 +29,8 @@ pub mod operations;
 mod otlp;
 pub mod policy;
 mod schedule_guard;
+#[doc(hidden)]
+pub mod sharing;
 mod sidecar;
 pub mod tls;
 

@@ -4,26 +4,26 @@ use serde_json::{Value, json};
 
 use super::rpc::Rpc;
 
-pub(super) const LISTEN: &str = "subscriptions/listen";
-pub(super) const DISCOVER: &str = "server/discover";
-pub(super) const ACKNOWLEDGED: &str = "notifications/subscriptions/acknowledged";
-pub(super) const UPDATED: &str = "notifications/resources/updated";
-pub(super) const FILTER: &[&str] = &["params", "notifications"];
-pub(super) const SUBSCRIPTION: &str = "io.modelcontextprotocol/subscriptionId";
-pub(super) const CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilities";
+pub const LISTEN: &str = "subscriptions/listen";
+pub const DISCOVER: &str = "server/discover";
+pub const ACKNOWLEDGED: &str = "notifications/subscriptions/acknowledged";
+pub const UPDATED: &str = "notifications/resources/updated";
+pub const FILTER: &[&str] = &["params", "notifications"];
+pub const SUBSCRIPTION: &str = "io.modelcontextprotocol/subscriptionId";
+pub const CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilities";
 const VERSION: &str = "io.modelcontextprotocol/protocolVersion";
 /// The last revision that has `initialize`.
-pub(super) const LAST_WITH_HANDSHAKE: &str = "2025-11-25";
+pub const LAST_WITH_HANDSHAKE: &str = "2025-11-25";
 /// The capabilities that have a list which can change.
-pub(super) const LISTS: [&str; 3] = ["tools", "prompts", "resources"];
+pub const LISTS: [&str; 3] = ["tools", "prompts", "resources"];
 
 /// Whether the request is of revision 2026-07-28 or later.
-pub(super) fn is_stateless(request: &Rpc) -> bool {
+pub fn is_stateless(request: &Rpc) -> bool {
     request.raw(&["params", "_meta", VERSION]).is_some()
 }
 
 /// Removes the fields that a server refuses after a handshake.
-pub(super) fn downgrade(request: Rpc) -> Rpc {
+pub fn downgrade(request: Rpc) -> Rpc {
     let keys = [VERSION, CAPABILITIES, "io.modelcontextprotocol/clientInfo"];
     keys.iter().fold(request, |request, key| {
         request.without(&["params", "_meta", key])
@@ -31,7 +31,7 @@ pub(super) fn downgrade(request: Rpc) -> Rpc {
 }
 
 /// Adds the fields that the result of a stateless request must have.
-pub(super) fn upgrade(mut response: Rpc, method: &str) -> Rpc {
+pub fn upgrade(mut response: Rpc, method: &str) -> Rpc {
     if method.ends_with("/list") || [DISCOVER, "resources/read"].contains(&method) {
         response = response
             .with(&["result", "ttlMs"], 0)
@@ -41,7 +41,7 @@ pub(super) fn upgrade(mut response: Rpc, method: &str) -> Rpc {
 }
 
 /// Names the server of the handshake in a result, as a stateless server does.
-pub(super) fn sign(mut response: Rpc, handshake: &Rpc) -> Rpc {
+pub fn sign(mut response: Rpc, handshake: &Rpc) -> Rpc {
     if response.raw(&["result", "_meta"]).is_none() {
         response = response.with(&["result", "_meta"], json!({}));
     }
@@ -50,7 +50,7 @@ pub(super) fn sign(mut response: Rpc, handshake: &Rpc) -> Rpc {
 }
 
 /// Turns a response to `initialize` into one to `server/discover`.
-pub(super) fn discovery(handshake: &Rpc) -> Rpc {
+pub fn discovery(handshake: &Rpc) -> Rpc {
     sign(upgrade(handshake.clone(), DISCOVER), handshake)
         .without(&["result", "protocolVersion"])
         .without(&["result", "serverInfo"])
@@ -58,7 +58,7 @@ pub(super) fn discovery(handshake: &Rpc) -> Rpc {
 }
 
 /// Returns the older one of the host's revision and the server's.
-pub(super) fn negotiate(initialize: &Rpc, of_server: &str) -> String {
+pub fn negotiate(initialize: &Rpc, of_server: &str) -> String {
     let of_host = initialize.get(&["params", "protocolVersion"]);
     of_host
         .as_str()
@@ -67,24 +67,24 @@ pub(super) fn negotiate(initialize: &Rpc, of_server: &str) -> String {
         .to_owned()
 }
 
-pub(super) fn list_changed(list: &str) -> Rpc {
+pub fn list_changed(list: &str) -> Rpc {
     Rpc::notification(&format!("notifications/{list}/list_changed"), json!({}))
 }
 
-pub(super) fn updated(uri: &Value) -> Rpc {
+pub fn updated(uri: &Value) -> Rpc {
     Rpc::notification(UPDATED, json!({ "uri": uri }))
 }
 
 /// An open `subscriptions/listen`, with the filter that the host was promised.
 #[derive(Debug)]
-pub(super) struct Listen {
-    pub(super) id: Value,
-    pub(super) filter: Value,
+pub struct Listen {
+    pub id: Value,
+    pub filter: Value,
 }
 
 impl Listen {
     /// Keeps the parts of a filter that a server with these capabilities can serve.
-    pub(super) fn accept(id: Value, wanted: &Value, capabilities: &Value) -> Self {
+    pub fn accept(id: Value, wanted: &Value, capabilities: &Value) -> Self {
         let lists = LISTS.map(|list| {
             (
                 format!("{list}ListChanged"),
@@ -107,18 +107,18 @@ impl Listen {
         }
     }
 
-    pub(super) fn acknowledgement(&self) -> Rpc {
+    pub fn acknowledgement(&self) -> Rpc {
         self.stamp(Rpc::notification(
             ACKNOWLEDGED,
             json!({ "notifications": self.filter }),
         ))
     }
 
-    pub(super) fn has_list(&self, list: &str) -> bool {
+    pub fn has_list(&self, list: &str) -> bool {
         self.filter[format!("{list}ListChanged")] == true
     }
 
-    pub(super) fn uris(&self) -> impl Iterator<Item = &Value> {
+    pub fn uris(&self) -> impl Iterator<Item = &Value> {
         self.filter["resourceSubscriptions"]
             .as_array()
             .into_iter()
@@ -126,7 +126,7 @@ impl Listen {
     }
 
     /// Marks a notification as one of this subscription.
-    pub(super) fn stamp(&self, notification: Rpc) -> Rpc {
+    pub fn stamp(&self, notification: Rpc) -> Rpc {
         notification.with(&["params", "_meta"], json!({ SUBSCRIPTION: self.id }))
     }
 }

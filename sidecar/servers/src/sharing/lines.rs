@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use super::rpc::{INTERNAL_ERROR, REQUESTS_MAX, Rpc};
 
 #[derive(Debug)]
-pub(super) enum Line {
+pub enum Line {
     Message(Rpc),
     /// The request was too large, and its sender must get this response.
     Refused(Rpc),
@@ -19,7 +19,7 @@ pub(super) enum Line {
 
 /// Holds at most [`LINE_BYTES_MAX`] of a line. A longer response becomes an error response.
 #[derive(Debug, Default)]
-pub(super) struct Lines {
+pub struct Lines {
     partial: Vec<u8>,
     overlong: Option<Outline>,
     complete: VecDeque<Line>,
@@ -35,7 +35,7 @@ struct Outline {
 }
 
 impl Lines {
-    pub(super) fn push(&mut self, mut bytes: &[u8]) {
+    pub fn push(&mut self, mut bytes: &[u8]) {
         while let Some(end) = memchr(b'\n', bytes) {
             self.extend(&bytes[..end]);
             self.end_line();
@@ -44,7 +44,7 @@ impl Lines {
         self.extend(bytes);
     }
 
-    pub(super) fn pop(&mut self) -> Option<Line> {
+    pub fn pop(&mut self) -> Option<Line> {
         self.complete.pop_front()
     }
 
@@ -121,7 +121,7 @@ impl Outline {
 }
 
 const ENVELOPE_BYTES_MAX: usize = 64 << 10;
-pub(super) const LINE_BYTES_MAX: usize = (64 << 20) + ENVELOPE_BYTES_MAX;
+pub const LINE_BYTES_MAX: usize = (64 << 20) + ENVELOPE_BYTES_MAX;
 
 #[cfg(test)]
 mod tests {

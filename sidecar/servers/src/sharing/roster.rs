@@ -8,18 +8,18 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 /// A random number that identifies a sharer or a caller for as long as its process runs.
-pub(super) type PeerId = u64;
+pub type PeerId = u64;
 
-pub(super) const SHARER: &str = "sharer";
-pub(super) const CALLER: &str = "caller";
+pub const SHARER: &str = "sharer";
+pub const CALLER: &str = "caller";
 
 /// Returns the topic on which a sharer or a caller receives. Roles refer to these topics.
-pub(super) fn topic(name: &str, side: &str, peer: impl std::fmt::Display) -> String {
+pub fn topic(name: &str, side: &str, peer: impl std::fmt::Display) -> String {
     format!("mcp-share.{name}.{side}.{peer}")
 }
 
 /// The reverse of [`topic`].
-pub(super) fn parse_topic(topic: &str) -> Option<(&str, &str, PeerId)> {
+pub fn parse_topic(topic: &str) -> Option<(&str, &str, PeerId)> {
     match topic.split('.').collect::<Vec<_>>()[..] {
         ["mcp-share", name, side, peer] => Some((name, side, peer.parse().ok()?)),
         _ => None,
@@ -28,19 +28,19 @@ pub(super) fn parse_topic(topic: &str) -> Option<(&str, &str, PeerId)> {
 
 /// The metadata of a sharer's membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Load {
-    pub(super) sessions: usize,
-    pub(super) sessions_max: usize,
-    pub(super) shared: bool,
+pub struct Load {
+    pub sessions: usize,
+    pub sessions_max: usize,
+    pub shared: bool,
     /// Whether the server has failed, and has sent no message since.
     #[serde(default)]
-    pub(super) failing: bool,
+    pub failing: bool,
 }
 
 /// The events of a watch, as far as the roster needs them.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
-pub(super) enum Change {
+pub enum Change {
     Snapshot {
         members: Vec<Membership>,
         more: bool,
@@ -54,7 +54,7 @@ pub(super) enum Change {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Membership {
+pub struct Membership {
     topic: String,
     node: String,
     member: String,
@@ -63,22 +63,22 @@ pub(super) struct Membership {
 }
 
 #[derive(Debug)]
-pub(super) struct Peer {
-    pub(super) id: PeerId,
-    pub(super) node: String,
-    pub(super) load: Option<Load>,
+pub struct Peer {
+    pub id: PeerId,
+    pub node: String,
+    pub load: Option<Load>,
 }
 
 /// The members of the other side, by their member ids. The cluster's memberships bound it.
 #[derive(Debug, Default)]
-pub(super) struct Roster {
-    pub(super) present: HashMap<String, Peer>,
+pub struct Roster {
+    pub present: HashMap<String, Peer>,
     /// The node of each member that has just left, and the time.
     leaving: HashMap<String, (String, Instant)>,
 }
 
 impl Roster {
-    pub(super) fn apply(&mut self, change: Change, now: Instant) {
+    pub fn apply(&mut self, change: Change, now: Instant) {
         match change {
             Change::Snapshot { members, .. } => members.into_iter().for_each(|one| self.add(one)),
             Change::Joined(membership) => self.add(membership),
@@ -91,7 +91,7 @@ impl Roster {
     }
 
     /// Returns the members that have left a live node. Those of a node that is down may return.
-    pub(super) fn take_ended(&mut self, now: Instant) -> Vec<String> {
+    pub fn take_ended(&mut self, now: Instant) -> Vec<String> {
         let ended = self
             .leaving
             .extract_if(|_, (_, at)| now - *at >= NODE_DOWN_LAG);

@@ -16,20 +16,20 @@ use super::lines::{Line, Lines};
 use super::rpc::Rpc;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Frame {
-    pub(super) session: u64,
-    pub(super) kind: Kind,
+pub struct Frame {
+    pub session: u64,
+    pub kind: Kind,
     /// The number of bytes that were sent before this frame.
     offset: u64,
     /// The number of bytes that the frame's sender has consumed.
     consumed: u64,
     #[serde(skip)]
-    pub(super) data: Bytes,
+    pub data: Bytes,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Kind {
+pub enum Kind {
     /// A caller repeats this until the sharer answers, and sends no data before that.
     Open,
     /// Without data, this is a heartbeat.
@@ -42,8 +42,8 @@ pub(super) enum Kind {
 }
 
 #[derive(Debug)]
-pub(super) struct Channel {
-    pub(super) session: u64,
+pub struct Channel {
+    pub session: u64,
     /// The bytes from `confirmed` on. The owner bounds them by the [backlog](Self::backlog).
     outgoing: BytesMut,
     confirmed: u64,
@@ -60,7 +60,7 @@ pub(super) struct Channel {
 }
 
 impl Frame {
-    pub(super) fn control(session: u64, kind: Kind) -> Self {
+    pub fn control(session: u64, kind: Kind) -> Self {
         Self {
             session,
             kind,
@@ -70,7 +70,7 @@ impl Frame {
 }
 
 impl Channel {
-    pub(super) fn new(session: u64, now: Instant) -> Self {
+    pub fn new(session: u64, now: Instant) -> Self {
         Self {
             session,
             outgoing: BytesMut::new(),
@@ -87,22 +87,22 @@ impl Channel {
         }
     }
 
-    pub(super) fn send(&mut self, message: &Rpc) {
+    pub fn send(&mut self, message: &Rpc) {
         self.outgoing.reserve(message.text().len() + 1);
         self.outgoing.extend_from_slice(message.text().as_bytes());
         self.outgoing.extend_from_slice(b"\n");
     }
 
     /// Returns the number of bytes that wait to be sent.
-    pub(super) fn backlog(&self) -> usize {
+    pub fn backlog(&self) -> usize {
         self.outgoing.len() - distance(self.confirmed, self.sent)
     }
 
-    pub(super) fn silence(&self, now: Instant) -> Duration {
+    pub fn silence(&self, now: Instant) -> Duration {
         now - self.heard_at
     }
 
-    pub(super) fn receive(&mut self, frame: &Frame, now: Instant) {
+    pub fn receive(&mut self, frame: &Frame, now: Instant) {
         self.heard_at = now;
         let count = distance(self.confirmed, frame.consumed).min(self.outgoing.len());
         self.outgoing.advance(count);
@@ -125,7 +125,7 @@ impl Channel {
     }
 
     /// Consumes the next line, which lets the other end send more.
-    pub(super) fn next_line(&mut self) -> Option<Line> {
+    pub fn next_line(&mut self) -> Option<Line> {
         loop {
             if let Some(line) = self.lines.pop() {
                 return Some(line);
@@ -137,7 +137,7 @@ impl Channel {
     }
 
     /// Returns a frame that is due, with up to `bytes_max` of data.
-    pub(super) fn next_frame(&mut self, bytes_max: usize, now: Instant) -> Option<Frame> {
+    pub fn next_frame(&mut self, bytes_max: usize, now: Instant) -> Option<Frame> {
         let mut frame = Frame::control(self.session, Kind::Data);
         frame.offset = self.sent;
         frame.consumed = self.consumed;
@@ -168,7 +168,7 @@ fn distance(from: u64, to: u64) -> usize {
 const WINDOW_BYTES: usize = 1 << 20;
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// Covers an outage of 30 s, and the time that nodes then need to find each other.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(40);
+pub const SILENCE_MAX: Duration = Duration::from_secs(40);
 
 #[cfg(test)]
 mod tests {

@@ -20,9 +20,9 @@ use super::rpc::{
 /// The owner empties `to_host` and `to_server` after each input. The other collections have up to
 /// [`REQUESTS_MAX`] entries, beyond which requests are refused.
 #[derive(Debug, Default)]
-pub(super) struct Conversation {
-    pub(super) to_host: Vec<Rpc>,
-    pub(super) to_server: Vec<Rpc>,
+pub struct Conversation {
+    pub to_host: Vec<Rpc>,
+    pub to_server: Vec<Rpc>,
     /// The host's messages that no server has seen, with the times of their arrival.
     waiting: VecDeque<(Instant, Rpc)>,
     /// The requests that the server has, by id. Those that may be repeated are kept.
@@ -42,7 +42,7 @@ pub(super) struct Conversation {
 }
 
 impl Conversation {
-    pub(super) fn on_host(&mut self, message: Rpc, now: Instant) {
+    pub fn on_host(&mut self, message: Rpc, now: Instant) {
         if message.is(CANCELLED) {
             let id = message.get(CANCELLED_ID);
             self.waiting
@@ -68,7 +68,7 @@ impl Conversation {
     }
 
     /// Fails if the server refuses the handshake that the host has made earlier.
-    pub(super) fn on_server(&mut self, message: Rpc) -> Result<(), String> {
+    pub fn on_server(&mut self, message: Rpc) -> Result<(), String> {
         self.has_met_server = true;
         match (message.id.clone(), message.method.as_deref()) {
             (Some(id), Some(_)) if self.questions.len() >= REQUESTS_MAX => {
@@ -137,7 +137,7 @@ impl Conversation {
     }
 
     /// Begins a session.
-    pub(super) fn begin(&mut self) {
+    pub fn begin(&mut self) {
         self.waiting
             .retain(|(_, message)| self.handshake.is_none() || message.id.is_some());
         self.is_restoring = self.handshake.is_some();
@@ -175,7 +175,7 @@ impl Conversation {
     }
 
     /// Hands the waiting messages to the session, from where a call cannot be taken back.
-    pub(super) fn forward(&mut self) {
+    pub fn forward(&mut self) {
         while !self.waiting.is_empty()
             && !self.awaits_handshake()
             && let Some((since, message)) = self.waiting.pop_front()
@@ -196,7 +196,7 @@ impl Conversation {
     }
 
     /// Ends a session.
-    pub(super) fn end(&mut self, reason: &str) {
+    pub fn end(&mut self, reason: &str) {
         self.to_server.clear();
         let text = format!("{reason}. The request may have been carried out, and is not repeated");
         for (id, repeatable) in self.pending.drain() {
@@ -215,7 +215,7 @@ impl Conversation {
     }
 
     /// Fails the requests that have waited for a session for this long.
-    pub(super) fn refuse(&mut self, reason: &str, patience: Duration, now: Instant) {
+    pub fn refuse(&mut self, reason: &str, patience: Duration, now: Instant) {
         while let Some((_, message)) = self
             .waiting
             .pop_front_if(|(since, _)| now - *since >= patience)
@@ -226,7 +226,7 @@ impl Conversation {
     }
 
     /// Answers the requests without which the host would give up on a server that is not there.
-    pub(super) fn stand_in(&mut self, name: &str) {
+    pub fn stand_in(&mut self, name: &str) {
         for (since, request) in take(&mut self.waiting) {
             match self.answer_for(name, &request) {
                 Some(answer) => self.to_host.push(answer),
@@ -274,7 +274,7 @@ impl Conversation {
     }
 
     /// Returns when the oldest request arrived that no server has seen.
-    pub(super) fn first_request_at(&self) -> Option<Instant> {
+    pub fn first_request_at(&self) -> Option<Instant> {
         let request = self
             .waiting
             .iter()
@@ -282,15 +282,15 @@ impl Conversation {
         request.map(|(since, _)| *since)
     }
 
-    pub(super) fn awaits_answers(&self) -> bool {
+    pub fn awaits_answers(&self) -> bool {
         !self.pending.is_empty() || self.first_request_at().is_some()
     }
 
-    pub(super) fn needs_session(&self) -> bool {
+    pub fn needs_session(&self) -> bool {
         self.awaits_answers() || self.handshake.is_some() || !self.listens.is_empty()
     }
 
-    pub(super) fn backlog(&self) -> usize {
+    pub fn backlog(&self) -> usize {
         self.waiting
             .iter()
             .map(|(_, message)| message.text().len())

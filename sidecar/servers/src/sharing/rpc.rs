@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 /// A request has an id and a method, a response only an id, and a notification only a method.
 #[derive(Debug, Clone)]
-pub(super) struct Rpc {
+pub struct Rpc {
     text: String,
-    pub(super) id: Option<Value>,
-    pub(super) method: Option<String>,
+    pub id: Option<Value>,
+    pub method: Option<String>,
 }
 
 /// A [path](Rpc::get) is a list of keys into these.
@@ -19,7 +19,7 @@ type Object<'a> = BTreeMap<String, &'a RawValue>;
 
 impl Rpc {
     /// Returns the text as the error if it is not JSON-RPC.
-    pub(super) fn parse(text: String) -> Result<Self, String> {
+    pub fn parse(text: String) -> Result<Self, String> {
         let Some(fields) = object(&text).filter(|fields| fields.contains_key("jsonrpc")) else {
             return Err(text);
         };
@@ -36,7 +36,7 @@ impl Rpc {
     }
 
     /// Makes a message from an object with all fields but `jsonrpc`.
-    pub(super) fn new(mut fields: Value) -> Self {
+    pub fn new(mut fields: Value) -> Self {
         fields["jsonrpc"] = "2.0".into();
         Self {
             text: fields.to_string(),
@@ -45,33 +45,33 @@ impl Rpc {
         }
     }
 
-    pub(super) fn notification(method: &str, params: impl Serialize) -> Self {
+    pub fn notification(method: &str, params: impl Serialize) -> Self {
         Self::new(json!({ "method": method, "params": params }))
     }
 
-    pub(super) fn result(id: &Value, result: impl Serialize) -> Self {
+    pub fn result(id: &Value, result: impl Serialize) -> Self {
         Self::new(json!({ "id": id, "result": result }))
     }
 
-    pub(super) fn error(id: &Value, code: i32, message: &str) -> Self {
+    pub fn error(id: &Value, code: i32, message: &str) -> Self {
         Self::new(json!({ "id": id, "error": { "code": code, "message": message } }))
     }
 
-    pub(super) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         &self.text
     }
 
-    pub(super) fn is(&self, method: &str) -> bool {
+    pub fn is(&self, method: &str) -> bool {
         self.method.as_deref() == Some(method)
     }
 
     /// Returns the id if this is a request.
-    pub(super) fn request_id(&self) -> Option<&Value> {
+    pub fn request_id(&self) -> Option<&Value> {
         self.method.as_ref().and(self.id.as_ref())
     }
 
     /// Returns the text of the value below these keys.
-    pub(super) fn raw(&self, path: &[&str]) -> Option<&str> {
+    pub fn raw(&self, path: &[&str]) -> Option<&str> {
         let mut keys = path.iter();
         keys.try_fold(self.text(), |text, key| {
             Some(object(text)?.remove(*key)?.get())
@@ -79,20 +79,20 @@ impl Rpc {
     }
 
     /// Returns the value below these keys, or null if it is missing or exceeds [`VALUE_BYTES_MAX`].
-    pub(super) fn get(&self, path: &[&str]) -> Value {
+    pub fn get(&self, path: &[&str]) -> Value {
         self.raw(path).and_then(small).unwrap_or_default()
     }
 
     /// Sets a field, if the object that should have it exists.
-    pub(super) fn with(self, path: &[&str], value: impl Serialize) -> Self {
+    pub fn with(self, path: &[&str], value: impl Serialize) -> Self {
         self.edited(path, to_raw_value(&value).ok().as_deref())
     }
 
-    pub(super) fn without(self, path: &[&str]) -> Self {
+    pub fn without(self, path: &[&str]) -> Self {
         self.edited(path, None)
     }
 
-    pub(super) fn with_id(mut self, id: impl Into<Value>) -> Self {
+    pub fn with_id(mut self, id: impl Into<Value>) -> Self {
         let id = id.into();
         self.id = Some(id.clone());
         self.with(&["id"], id)
@@ -132,16 +132,16 @@ fn small(text: &str) -> Option<Value> {
 /// Bounds the ids, tokens and filters that are remembered for a request.
 const VALUE_BYTES_MAX: usize = 16 << 10;
 /// The requests that a session may have open, and the resources to which it may subscribe.
-pub(super) const REQUESTS_MAX: usize = 1024;
-pub(super) const TOO_MANY: &str = "the session has too many open requests or subscriptions";
+pub const REQUESTS_MAX: usize = 1024;
+pub const TOO_MANY: &str = "the session has too many open requests or subscriptions";
 
-pub(super) const PARSE_ERROR: i32 = -32700;
-pub(super) const METHOD_NOT_FOUND: i32 = -32601;
-pub(super) const INTERNAL_ERROR: i32 = -32603;
+pub const PARSE_ERROR: i32 = -32700;
+pub const METHOD_NOT_FOUND: i32 = -32601;
+pub const INTERNAL_ERROR: i32 = -32603;
 
-pub(super) const CANCELLED: &str = "notifications/cancelled";
-pub(super) const CANCELLED_ID: &[&str] = &["params", "requestId"];
-pub(super) const URI: &[&str] = &["params", "uri"];
+pub const CANCELLED: &str = "notifications/cancelled";
+pub const CANCELLED_ID: &[&str] = &["params", "requestId"];
+pub const URI: &[&str] = &["params", "uri"];
 
 #[cfg(test)]
 mod tests {
