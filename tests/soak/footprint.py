@@ -9,7 +9,7 @@ from statistics import median
 from nodes import Node
 
 GROWTH_MIB_MAX = 2
-"""A third of an hour has about 8,000 connections and 5,000 jobs, so this is a few hundred bytes for each."""
+"""A third of an hour has about 9,000 connections and 5,000 jobs, so this is a few hundred bytes for each."""
 
 
 def memory_mib(node: Node) -> float:

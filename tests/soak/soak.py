@@ -11,13 +11,14 @@ import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from churn import BATCH, Churn, churn_on
 from footprint import GROWTH_MIB_MAX, Footprint, disk_mib, memory_mib
 from nodes import Node, cluster
 from restarts import restart, upgrade, wait_for_residents
-from workload import KeyNotFound, Visitors, WrongOutcome, reside
+from turns import Turns
+from workload import KeyNotFound, Load, Operation, Visitors, WrongOutcome, reside
 
 import tidings
 
@@ -36,13 +37,13 @@ jobs.done_kept = "{RETENTION_SECONDS}s"
 limits.stream_kept = "{RETENTION_SECONDS}s"
 """
 
-Operation = Callable[[str], Awaitable[None]]
-
 
 class Soak:
     def __init__(self, nodes: list[Node]) -> None:
         self.nodes = nodes
-        self.visitors = Visitors(nodes)
+        self.turns = Turns()
+        self.visits = asyncio.TaskGroup()
+        self.loads: dict[str, asyncio.Task[None]] = {}
         self.memory = {node: Footprint() for node in nodes}
         self.disk = {node: Footprint() for node in nodes}
         self.succeeded: Counter[str] = Counter()
@@ -57,21 +58,27 @@ class Soak:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            residents = [tasks.create_task(reside(node)) for node in self.nodes]
+            residents = [tasks.create_task(reside(node, self.turns.work)) for node in self.nodes]
             await wait_for_residents(self.nodes)
-            async with asyncio.TaskGroup() as visits:
-                loads = [visits.create_task(self.repeat(visits, *entry)) for entry in self.visitors.operations()]
+            async with churn_on(self.nodes) as churn, self.visits:
+                self.begin([*Visitors(self.nodes).loads(), churn.load()])
                 for interval in range(TOTAL_SECONDS // INTERVAL_SECONDS):
-                    await self.run_interval(interval)
-                for load in loads:
+                    await self.run_interval(interval, churn)
+                for load in self.loads.values():
                     load.cancel()
+            print(f"The churn has made {sum(subscriber.joins for subscriber in churn.subscribers)} subscriptions.")
             for resident in residents:
                 resident.cancel()
 
-    async def repeat(self, visits: asyncio.TaskGroup, kind: str, operation: Operation, per_second: float) -> None:
+    def begin(self, loads: list[Load]) -> None:
+        for load in loads:
+            self.loads[load.kind] = self.visits.create_task(self.repeat(load))
+
+    async def repeat(self, load: Load) -> None:
         for number in itertools.count():
-            visits.create_task(self.attempt(kind, operation, f"{kind}-{number}"))
-            await asyncio.sleep(1 / per_second)
+            name = f"{load.kind}-{number}".replace(" ", "-")
+            self.visits.create_task(self.attempt(load.kind, load.operation, name))
+            await asyncio.sleep(1 / load.per_second)
 
     async def attempt(self, kind: str, operation: Operation, name: str) -> None:
         began = time.monotonic()
@@ -88,11 +95,15 @@ class Soak:
         else:
             self.succeeded[kind] += 1
 
-    async def run_interval(self, interval: int) -> None:
+    async def run_interval(self, interval: int, churn: Churn) -> None:
         end = time.monotonic() + INTERVAL_SECONDS
+        kinds_before = list(self.loads)
         succeeded_before = self.succeeded.copy()
         interrupted_before = self.interrupted.total()
         event = await self.restart_a_node(interval - 1) if interval else "start"
+        if self.turns.nodes == self.nodes:
+            churn.batch = BATCH
+        await self.attempt("views", churn.check_views, f"the views after {event}")
 
         end = max(end, time.monotonic() + CALM_SECONDS_MIN)
         while (remaining := end - time.monotonic()) > 0:
@@ -104,14 +115,14 @@ class Soak:
         def sizes(footprints: dict[Node, Footprint]) -> str:
             return " ".join(f"{footprint.median(interval, interval + 1):.1f}" for footprint in footprints.values())
 
-        succeeded = {kind: self.succeeded[kind] - succeeded_before[kind] for kind, _, _ in self.visitors.operations()}
+        succeeded = {kind: self.succeeded[kind] - succeeded_before[kind] for kind in self.loads}
         print(
             f"{clock()} {event:10}  {', '.join(f'{count} {kind}' for kind, count in succeeded.items())},",
             f"{self.interrupted.total() - interrupted_before} interrupted;",
             f"memory {sizes(self.memory)} MiB; disk {sizes(self.disk)} MiB",
         )
-        for kind, count in succeeded.items():
-            if count == 0:
+        for kind in kinds_before:
+            if succeeded[kind] == 0:
                 self.fail(f"no {kind} have succeeded in this interval")
 
     async def restart_a_node(self, number: int) -> str:
@@ -129,10 +140,15 @@ class Soak:
             await restart(node, stop_signal)
         await wait_for_residents(self.nodes)
         self.calm_since = time.monotonic()
+        if event == "upgrade":
+            self.turns.nodes.append(node)
+            # Two nodes are enough to take turns, so these loads also meet a node of the previous release.
+            if len(self.turns.nodes) == 2:
+                self.begin(self.turns.loads())
         return f"{event} {node.name}"
 
     def summarise(self) -> None:
-        for kind, _, _ in self.visitors.operations():
+        for kind in self.loads:
             print(f"{kind}: {self.succeeded[kind]} succeeded, {self.interrupted[kind]} interrupted by restarts")
         judged = {"memory of n1": self.memory[self.nodes[0]]}
         judged |= {f"disk space of {node.name}": self.disk[node] for node in self.nodes}

@@ -5,6 +5,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
+from typing import NamedTuple
 
 from nodes import PATIENCE, Node
 
@@ -13,8 +14,18 @@ import tidings
 JOB_PATIENCE = 300
 """Leaves time for a drain, and for the takeover of a node's jobs."""
 JOB_DELAY = 10
+SERIAL_TOPIC = "serial"
 PAUSE = 0.5
 """The time for a job, a turn or a chunk. It makes operations last, so that restarts hit some of each kind."""
+
+Operation = Callable[[str], Awaitable[None]]
+"""Gets a name that is unique in the run."""
+
+
+class Load(NamedTuple):
+    kind: str
+    operation: Operation
+    per_second: float
 
 
 class WrongOutcome(Exception):
@@ -46,10 +57,11 @@ async def work(job: tidings.Job) -> str:
     return answer_to(job.text())
 
 
-async def reside(node: Node) -> None:
+async def reside(node: Node, work_in_turn: Callable[[tidings.Job], Awaitable[str]]) -> None:
     """Works on jobs and answers questions. It knows only one node, so that each node keeps its worker."""
     async with tidings.connect(node.client, name=f"resident-{node.name}") as agent:
         await agent.worker("job.*", slots=8)(work).ready()
+        await agent.worker(SERIAL_TOPIC, slots=8)(work_in_turn).ready()
         async for request in agent.join(f"resident.{node.name}"):
             assert agent.node == node.name, f"the resident of {node.name} has moved to {agent.node}"
             question = request.json()
@@ -67,30 +79,23 @@ class Visitors:
     def __init__(self, nodes: list[Node]) -> None:
         self.nodes = nodes
 
-    def operations(self) -> list[tuple[str, Callable[[str], Awaitable[None]], float]]:
-        """Lists the name of each operation, its function, and how many begin in a second."""
-        return [("conversations", self.converse, 1), ("streams", self.stream, 0.5), ("jobs", self.run_job, 4)]
-
-    def two_routes(self) -> tuple[list[Node], list[Node]]:
-        """Returns two orders in which to try the nodes, which begin with different nodes."""
-        route = random.sample(self.nodes, len(self.nodes))
-        return route, route[::-1]
+    def loads(self) -> list[Load]:
+        return [
+            Load("conversations", self.converse, 1),
+            Load("streams", self.stream, 0.5),
+            Load("jobs", self.run_job, 3),
+        ]
 
     async def converse(self, name: str) -> None:
-        route, other_route = self.two_routes()
+        route, other_route = two_routes(self.nodes)
         topic = f"chat.{name}"
         async with asyncio.timeout(PATIENCE), connect(route, name) as agent, agent.join(topic) as tokens:
             for turn in range(3):
                 await asyncio.sleep(PAUSE)
-                text = f"{name}, turn {turn}"
-                answer = await agent.ask(f"resident.{other_route[0].name}", {"topic": topic, "text": text})
-                expect("the answer", answer.text(), answer_to(text))
-                # A lost token ends in a timeout before the comparison, so a restart can excuse it.
-                received = [(await anext(tokens)).text() for _ in tokens_for(text)]
-                expect("the list of tokens", received, tokens_for(text))
+                await ask_for_tokens(agent, other_route[0], tokens, f"{name}, turn {turn}")
 
     async def stream(self, name: str) -> None:
-        route, other_route = self.two_routes()
+        route, other_route = two_routes(self.nodes)
         chunks = [random.randbytes(random.randint(1, 2000)) for _ in range(8)]
         async with asyncio.timeout(PATIENCE), connect(route, name) as writer, connect(other_route, name) as reader:
             async with writer.stream() as stream:
@@ -103,7 +108,7 @@ class Visitors:
             expect(f"a second reading of {stream.id}", [chunk.data async for chunk in reader.follow(stream.id)], chunks)
 
     async def run_job(self, name: str) -> None:
-        route, other_route = self.two_routes()
+        route, other_route = two_routes(self.nodes)
         kind = random.choice(["plain", "plain", "keyed", "flaky", "delayed"])
         topic = f"job.{kind}"
         payload = f"{name} {random.randbytes(500).hex()}"
@@ -123,8 +128,22 @@ class Visitors:
                     raise KeyNotFound(f"{agent.node} has stored the job {job.id} again, as {repeated.id}")
 
 
+def two_routes(nodes: list[Node]) -> tuple[list[Node], list[Node]]:
+    """Returns two orders in which to try the nodes, which begin with different nodes."""
+    route = random.sample(nodes, len(nodes))
+    return route, route[::-1]
+
+
 def connect(route: list[Node], name: str) -> AbstractAsyncContextManager[tidings.Agent]:
     return tidings.connect([node.client for node in route], name=name)
+
+
+async def ask_for_tokens(agent: tidings.Agent, node: Node, tokens: tidings.Subscription, text: str) -> None:
+    answer = await agent.ask(f"resident.{node.name}", {"topic": tokens.topic, "text": text})
+    expect("the answer", answer.text(), answer_to(text))
+    # A lost token ends in a timeout before the comparison, so a restart can excuse it.
+    received = [(await anext(tokens)).text() for _ in tokens_for(text)]
+    expect("the list of tokens", received, tokens_for(text))
 
 
 async def expect_result(job: tidings.SubmittedJob, expected: str) -> None:
