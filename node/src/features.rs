@@ -22,6 +22,7 @@ pub(crate) mod rates;
 pub(crate) mod schemas;
 pub(crate) mod spans;
 pub(crate) mod streams;
+pub(crate) mod tool_rules;
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;

@@ -16,13 +16,14 @@ use crate::core::routing::inbox_locations::is_inbox;
 use crate::features::changes::is_change;
 use crate::features::kept::request::{Keep, KeepError};
 use crate::features::rates::Publication;
+use crate::features::tool_rules;
 
 /// The decision to publish a message.
 pub(super) struct Admission {
     /// Set if the message is to be kept.
     pub(super) keep: Option<Keep>,
-    /// Whether a rule has counted this message, so that each further message needs its own
-    /// admission.
+    /// Whether a rule has counted or changed this message, so that each further message needs its
+    /// own admission.
     pub(super) is_single: bool,
 }
 
@@ -31,7 +32,7 @@ impl SessionState {
     #[inline(always)]
     pub(super) fn admit(
         &self,
-        message: &Message,
+        message: &mut Message,
         may_be_kept: bool,
     ) -> Result<Admission, BroadcastError> {
         let topic = &message.topic;
@@ -41,7 +42,12 @@ impl SessionState {
         }
         let mut is_single = false;
         if let Some(grant) = &self.grant {
-            is_single |= grant.publish(topic)?;
+            if let Some(payload) = tool_rules::restricted_payload(grant, message) {
+                message.payload = payload;
+                is_single = true;
+            } else {
+                is_single |= grant.publish(topic)?;
+            }
             if let Some(reply_to) = &message.reply_to {
                 grant.reply_to(reply_to)?;
             }

@@ -76,7 +76,7 @@ impl SessionState {
         let is_for_all = options.to == Audience::Everyone;
 
         // 1. Admit: permissions, limits, schemas and rates.
-        let admission = self.admit(&first, is_for_all)?;
+        let admission = self.admit(&mut first, is_for_all)?;
 
         // 2. Annotate: the span, and the number of an MCP change.
         let annotations = self.annotate(&mut first, is_for_all);
@@ -121,7 +121,7 @@ impl SessionState {
     ) -> Result<Assured, BroadcastError> {
         let permit = self.access.begin_pending();
         let permit = permit.map_err(|max| BroadcastError::TooManyAssured { max })?;
-        self.admit(&message, false)?;
+        self.admit(&mut message, false)?;
         let view = self.node.membership.view();
         let mut members = view.members(&self.routes.scope, &Pattern::from(&message.topic));
         if skips_itself {
@@ -163,7 +163,7 @@ impl SessionState {
         let jobs = &self.node.features.jobs;
         let room = jobs.make_room(&message, options, self.node.clock.unix())?;
         self.require_publish(&message.topic)?;
-        self.admit(&message, false)?;
+        self.admit(&mut message, false)?;
         let _annotations = self.annotate(&mut message, false);
         message.headers.remove_claims_of_client();
         let sender = self.sender.load();

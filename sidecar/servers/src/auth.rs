@@ -14,6 +14,7 @@ mod secret;
 mod short_rules;
 mod submitter;
 mod tokens;
+mod tool_lists;
 mod warnings;
 
 use std::net::IpAddr;

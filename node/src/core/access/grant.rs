@@ -9,7 +9,7 @@ use tracing::info;
 
 use super::compiled_permissions::Target;
 use super::handle::Access;
-use super::permissions::Denied;
+use super::permissions::{Denied, Rules};
 use super::reply_permits::ReplyPermits;
 use super::rights::Right;
 use crate::core::stats::Counters;
@@ -67,6 +67,14 @@ impl Grant {
         self.access
             .rules()
             .is_none_or(|rules| rules.publishes(topic))
+    }
+
+    /// Runs a closure on the current rules for publishing.
+    pub(crate) fn with_publish_rules<T>(
+        &self,
+        read: impl FnOnce(&Rules<Pattern>) -> Option<T>,
+    ) -> Option<T> {
+        read(&self.access.rules()?.rights.permissions.publish)
     }
 
     /// Checks whether the session may publish on every topic that the pattern matches.

@@ -6,7 +6,7 @@ use tidings::config::Count;
 use tidings::policy::{Rate, RateRule, SchemaRule};
 use tidings::{Pattern, Scope};
 
-use super::short_rules;
+use super::{short_rules, tool_lists};
 
 /// The identities that may connect to a node, and their
 /// roles. Without identities everybody may do everything.
@@ -58,7 +58,7 @@ pub struct RoleConfig {
     pub scope: Option<Scope>,
     /// The topics on which they may publish. Default
     /// all, or only answers if `allow_responses` is set.
-    #[serde(deserialize_with = "short_rules::deserialize")]
+    #[serde(deserialize_with = "tool_lists::deserialize_publish")]
     pub publish: Rules<Pattern>,
     /// The topics to which they may subscribe. Default all.
     #[serde(deserialize_with = "short_rules::deserialize")]
