@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::authorities::{Authorities, NOTICE};
 use crate::pem_file::normalized;
 use crate::signed_policy::SignedPolicy;
 use crate::subject::{self, SubjectError};
@@ -121,10 +122,7 @@ impl Authority {
         key: KeyPair,
         validity: Validity,
     ) -> Result<Self, AuthorityError> {
-        let mut params = params(&format!("{cluster} tidings authority"), validity);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.subject_alt_names = vec![SanType::URI(subject::cluster_uri(cluster).try_into()?)];
+        let params = authority_params(cluster, validity)?;
         let certificate = params.self_signed(&key)?;
         Ok(Self {
             cluster: cluster.clone(),
@@ -133,16 +131,50 @@ impl Authority {
         })
     }
 
-    /// Loads an authority that [`Authority::create`] made earlier.
+    /// Creates an authority with a new key to replace this one. Its nodes trust both authorities, and
+    /// nodes that know only this one accept its certificates. See [`Authorities`].
+    ///
+    /// # Errors
+    /// [`AuthorityError::Create`], which no input is known to cause.
+    pub fn successor(&self) -> Result<Self, AuthorityError> {
+        let key = KeyPair::generate_for(&PKCS_ED25519)?;
+        // Peers check the dates of the endorsement, and no wrong clock should make them refuse it.
+        let mut params = authority_params(&self.cluster, Validity::always())?;
+        let mut authorities = Authorities::parse(&self.certificate_pem);
+        authorities
+            .trusted
+            .insert(0, params.self_signed(&key)?.der().to_vec());
+        // Both authorities have the same name, so only this shows that the endorsement is not self-signed.
+        params.use_authority_key_identifier_extension = true;
+        authorities.endorsement = Some(params.signed_by(&key, &self.issuer)?.der().to_vec());
+        Ok(Self {
+            cluster: self.cluster.clone(),
+            certificate_pem: authorities.to_pem(),
+            issuer: Issuer::new(params, key),
+        })
+    }
+
+    /// Loads an authority that [`Authority::create`] made earlier. The text may also have the certificates
+    /// of other authorities.
     ///
     /// # Errors
     /// When a text cannot be read, does not belong to a cluster's authority, or the key does not
     /// fit the certificate.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, AuthorityError> {
-        let certificate_pem = normalized(certificate_pem);
-        let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
+        let mut certificate_pem = normalized(certificate_pem);
+        let mut certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(AuthorityError::Pem)?;
         let key = KeyPair::from_pem(&normalized(key_pem)).map_err(AuthorityError::Key)?;
+        let mut authorities = Authorities::parse(&certificate_pem);
+        let fits = |der: &Vec<u8>| {
+            AuthorityKey::of_certificate(der)
+                .is_some_and(|listed| listed.as_bytes() == key.public_key_raw())
+        };
+        if let Some(position @ 1..) = authorities.trusted.iter().position(fits) {
+            authorities.trusted.swap(0, position);
+            certificate_pem = authorities.to_pem();
+            certificate = authorities.trusted.swap_remove(0).into();
+        }
         let cluster = subject::authority_cluster(&certificate, key.public_key_raw())
             .map_err(AuthorityError::Subject)?
             .ok_or(AuthorityError::KeyMismatch)?;
@@ -278,7 +310,8 @@ impl Authority {
             SanType::DnsName(self.cluster.node(node).try_into()?),
             SanType::URI(subject::node_uri(&self.cluster, node).try_into()?),
         ];
-        Ok(params.signed_by(key, &self.issuer)?.pem())
+        let intermediates = Authorities::parse(&self.certificate_pem).intermediates();
+        Ok(params.signed_by(key, &self.issuer)?.pem() + &intermediates)
     }
 
     /// Revokes `node` as of `unix_time`, a time since the Unix epoch.
@@ -298,7 +331,7 @@ impl Authority {
         node: &NodeId,
         unix_time: Duration,
     ) -> Result<RevocationList, RevokeError> {
-        self.sign_union(before.as_slice(), Some((node, unix_time)))
+        self.sign_union(before.as_slice(), [(node, unix_time)])
     }
 
     /// Returns a list that replaces all these lists, and has all their revocations. Lists diverge
@@ -310,13 +343,24 @@ impl Authority {
         &self,
         lists: &[&RevocationList],
     ) -> Result<RevocationList, RevokeError> {
-        self.sign_union(lists, None)
+        self.sign_union(lists, [])
     }
 
-    fn sign_union(
+    /// Returns the first list of this authority, which revokes each of these nodes as of its time.
+    ///
+    /// # Errors
+    /// See [`RevokeError`].
+    pub fn revoke_all<'a>(
         &self,
-        lists: &[&RevocationList],
-        added: Option<(&NodeId, Duration)>,
+        nodes: impl IntoIterator<Item = (&'a NodeId, Duration)>,
+    ) -> Result<RevocationList, RevokeError> {
+        self.sign_union(&[], nodes)
+    }
+
+    fn sign_union<'a>(
+        &self,
+        lists: &[&'a RevocationList],
+        added: impl IntoIterator<Item = (&'a NodeId, Duration)>,
     ) -> Result<RevocationList, RevokeError> {
         let key = self.public_key().ok_or(RevokeError::Key)?;
         let is_ours =
@@ -366,6 +410,14 @@ impl Authority {
         )?)
     }
 
+    /// Signs a notice to the nodes, which [`Authorities::has_signed_notice`] verifies.
+    ///
+    /// # Errors
+    /// [`AuthorityError::Create`], which no input is known to cause.
+    pub fn sign_notice(&self, notice: &[u8]) -> Result<Vec<u8>, AuthorityError> {
+        Ok(self.sign(&[NOTICE, notice].concat())?)
+    }
+
     /// Returns the public key if it is Ed25519, as in every authority made here.
     pub fn public_key(&self) -> Option<AuthorityKey> {
         let key = self.issuer.key();
@@ -396,6 +448,17 @@ impl PublicKeyData for Ed25519PublicKey {
     fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
         &PKCS_ED25519
     }
+}
+
+fn authority_params(
+    cluster: &ClusterName,
+    validity: Validity,
+) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = params(&format!("{cluster} tidings authority"), validity);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.subject_alt_names = vec![SanType::URI(subject::cluster_uri(cluster).try_into()?)];
+    Ok(params)
 }
 
 fn params(common_name: &str, validity: Validity) -> CertificateParams {

@@ -31,6 +31,16 @@ impl AuthorityKey {
         &self.0
     }
 
+    /// Returns whether this key has signed a DER certificate.
+    pub(crate) fn has_issued(&self, der: &[u8]) -> bool {
+        X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
+            self.has_signed(
+                certificate.tbs_certificate.as_ref(),
+                &certificate.signature_value.data,
+            )
+        })
+    }
+
     /// Returns whether `signature` is this key's signature of `message`.
     pub(crate) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let key = UnparsedPublicKey::new(&ED25519, &self.0);

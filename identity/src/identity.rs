@@ -13,8 +13,8 @@ use crate::pem_file::{self, ReadError, UnusableFile};
 use crate::signed_policy::SignedPolicy;
 use crate::subject::{Subject, SubjectError};
 use crate::{
-    AuthoritiesError, AuthorityKey, ClusterName, ForeignListError, NodeId, RevocationList,
-    RevocationListError, Signer, Trust, Validity,
+    Authorities, AuthoritiesError, AuthorityKey, ClusterName, ForeignListError, NodeId,
+    RevocationList, RevocationListError, Signer, Trust, Validity,
 };
 
 /// A node's certificate and key, and the authorities that it trusts.
@@ -27,6 +27,8 @@ pub struct Identity {
     subject: Subject,
     validity: Validity,
     roots: Arc<RootCertStore>,
+    /// The trusted authorities together with the former ones.
+    past_roots: Arc<RootCertStore>,
     authorities: Vec<AuthorityKey>,
     revoked: Vec<RevocationList>,
     policies: Vec<SignedPolicy>,
@@ -289,6 +291,28 @@ impl Identity {
         self.roots.clone()
     }
 
+    /// Returns the certificates of the trusted authorities, and of those that they have replaced.
+    pub fn past_roots(&self) -> Arc<RootCertStore> {
+        self.past_roots.clone()
+    }
+
+    /// Returns whether the only policies to start with are from authorities that have been replaced.
+    pub fn has_only_former_policies(&self) -> bool {
+        let is_signed_by = |roots: &RootCertStore| {
+            let mut keys = self
+                .policies
+                .iter()
+                .map(|policy| policy.authority.as_bytes());
+            keys.any(|key| {
+                roots
+                    .roots
+                    .iter()
+                    .any(|root| root.subject_public_key_info.ends_with(key))
+            })
+        };
+        is_signed_by(&self.past_roots) && !is_signed_by(&self.roots)
+    }
+
     /// Returns the node's certificate, then the intermediates up to the authority, if any.
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         self.chain.clone()
@@ -309,7 +333,7 @@ impl Identity {
     /// # Errors
     /// When the authorities' certificates cannot be used.
     pub fn trust(&self) -> Result<Trust, AuthoritiesError> {
-        Trust::new(self.cluster().clone(), self.roots())
+        Trust::new(self.cluster().clone(), self.roots(), self.past_roots())
     }
 
     fn read([ca, certificate, key]: [PemFile<'_>; 3]) -> Result<Self, IdentityError> {
@@ -325,18 +349,27 @@ impl Identity {
             let (what, added) = (ca.0.to_owned(), roots.add(root));
             added.map_err(|source| IdentityError::Authority { what, source })?;
         }
+        let mut past_roots = roots.clone();
+        past_roots
+            .add_parsable_certificates(Authorities::parse(ca.1).former.into_iter().map(Into::into));
         let chain = chain(certificate)?;
         let what = certificate.0.to_owned();
         let (subject, validity) = Subject::with_validity(&chain[0])
             .map_err(|source| IdentityError::Subject { what, source })?;
-        let der = key.private_key()?;
+        let first = key.private_key()?;
         let (what, provider) = (key.0.to_owned(), ring::default_provider());
-        let certified = CertifiedKey::from_der(chain.clone(), der.clone_key(), &provider)
-            .map_err(|source| IdentityError::Key { what, source })?;
+        let certify = |der: &PrivateKeyDer<'_>| {
+            CertifiedKey::from_der(chain.clone(), der.clone_key(), &provider)
+        };
+        // Two files cannot be replaced at once, so the old and the new key share one for a moment.
+        let mut further = pem_file::further_keys(key.1).into_iter();
+        let der = further.find(|der| certify(der).is_ok()).unwrap_or(first);
+        let certified = certify(&der).map_err(|source| IdentityError::Key { what, source })?;
         Ok(Self {
             subject,
             validity,
             roots: Arc::new(roots),
+            past_roots: Arc::new(past_roots),
             authorities,
             revoked: Vec::new(),
             policies: Vec::new(),

@@ -8,6 +8,7 @@
 //! through their [`Trust`]. An authority revokes nodes with a [`RevocationList`], and sets rules
 //! with a [`SignedPolicy`]. [`Documents`] holds the newest of either kind that a node has received.
 
+mod authorities;
 mod authority;
 mod authority_key;
 mod certificate_facts;
@@ -29,6 +30,7 @@ mod test_fixtures;
 mod trust;
 mod validity;
 
+pub use authorities::Authorities;
 pub use authority::{Authority, AuthorityError, NodeCertificate, RevokeError, SignPolicyError};
 pub use authority_key::AuthorityKey;
 pub use documents::{Document, DocumentWatch, Documents, LearnOutcome};

@@ -175,7 +175,7 @@ impl_text_newtype!(ClusterName, NameError);
 #[non_exhaustive]
 pub enum NameError {
     /// The text, or a label in it, has no characters.
-    #[error("a name must not be empty")]
+    #[error("a name must not be empty, start or end with a dot, or have two dots in a row")]
     Empty,
     /// The text is longer than this kind of name may be.
     #[error("a name must have at most {bytes_max} bytes, this one has {bytes}")]

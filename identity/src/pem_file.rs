@@ -76,6 +76,13 @@ pub(crate) fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, ReadEr
     })
 }
 
+/// Returns the readable keys after the first one.
+pub(crate) fn further_keys(bytes: &[u8]) -> Vec<PrivateKeyDer<'static>> {
+    let text = text(bytes).unwrap_or_default();
+    let keys = PrivateKeyDer::pem_slice_iter(text.as_bytes());
+    keys.map_while(Result::ok).skip(1).collect()
+}
+
 /// Returns a PEM text whose markers all stand on a line of their own, as the parser requires.
 ///
 /// They do not after a byte-order mark, with indentation, or if files without a last line break were

@@ -10,7 +10,7 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authority::{Authority, LEASE_UNIT, RENEWABLE_UNIT};
-use crate::{AuthorityKey, NodeId, Subject, Validity};
+use crate::{AuthorityKey, Identity, NodeId, Subject, Validity};
 
 /// The content of a certificate from [`Authority::issue_renewable`] or [`Authority::issue_leased`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +31,6 @@ impl Authority {
     pub fn read_renewable(&self, pem: &[u8]) -> Option<Renewable> {
         let der = CertificateDer::from_pem_slice(pem).ok()?;
         let (_, certificate) = X509Certificate::from_der(&der).ok()?;
-        let (signed, signature) = (&certificate.tbs_certificate, &certificate.signature_value);
         let mut units = certificate.subject().iter_organizational_unit();
         let lease = match units.next()?.as_str().ok()? {
             RENEWABLE_UNIT => None,
@@ -39,10 +38,7 @@ impl Authority {
                 unit.strip_prefix(LEASE_UNIT)?.parse().ok()?,
             )),
         };
-        if !self
-            .public_key()?
-            .has_signed(signed.as_ref(), &signature.data)
-        {
+        if !self.public_key()?.has_issued(&der) {
             return None;
         }
         let (subject, validity) = Subject::with_validity(&der).ok()?;
@@ -52,6 +48,18 @@ impl Authority {
             validity,
             lease,
         })
+    }
+}
+
+impl Identity {
+    /// Returns the node's public key if its certificate says that it is [`Renewable`].
+    pub fn renewable_key(&self) -> Option<[u8; 32]> {
+        let der = self.chain().into_iter().next()?;
+        let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+        let mut units = certificate.subject().iter_organizational_unit();
+        let unit = units.next()?.as_str().ok()?;
+        let key = *AuthorityKey::of_certificate(&der)?.as_bytes();
+        (unit == RENEWABLE_UNIT || unit.starts_with(LEASE_UNIT)).then_some(key)
     }
 }
 

@@ -14,6 +14,8 @@ use crate::{ClusterName, Signature, Subject, SubjectError, Validity, crypto_prov
 pub struct Trust {
     cluster: ClusterName,
     verifier: Arc<dyn ClientCertVerifier>,
+    /// Also accepts the former authorities.
+    past_verifier: Arc<dyn ClientCertVerifier>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -53,14 +55,18 @@ impl Trust {
     pub(crate) fn new(
         cluster: ClusterName,
         roots: Arc<RootCertStore>,
+        past_roots: Arc<RootCertStore>,
     ) -> Result<Self, AuthoritiesError> {
         let provider = Arc::new(crypto_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
-            .build()
-            .map_err(AuthoritiesError)?;
+        let verifier = |roots| {
+            WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
+                .build()
+                .map_err(AuthoritiesError)
+        };
         Ok(Self {
             cluster,
-            verifier,
+            verifier: verifier(roots)?,
+            past_verifier: verifier(past_roots)?,
             algorithms: ring::default_provider().signature_verification_algorithms,
         })
     }
@@ -83,9 +89,31 @@ impl Trust {
         chain: &[CertificateDer<'_>],
         unix_time: Duration,
     ) -> Result<VerifiedCertificate, TrustError> {
+        self.check_with(&*self.verifier, chain, unix_time)
+    }
+
+    /// Like [`check`](Self::check), for a signature that was made at `unix_time`. The certificate may be
+    /// from an authority that has been replaced since.
+    ///
+    /// # Errors
+    /// As [`check`](Self::check).
+    pub fn check_past(
+        &self,
+        chain: &[CertificateDer<'_>],
+        unix_time: Duration,
+    ) -> Result<VerifiedCertificate, TrustError> {
+        self.check_with(&*self.past_verifier, chain, unix_time)
+    }
+
+    fn check_with(
+        &self,
+        verifier: &dyn ClientCertVerifier,
+        chain: &[CertificateDer<'_>],
+        unix_time: Duration,
+    ) -> Result<VerifiedCertificate, TrustError> {
         let (certificate, intermediates) = chain.split_first().ok_or(TrustError::Empty)?;
         let now = UnixTime::since_unix_epoch(unix_time);
-        self.verifier
+        verifier
             .verify_client_cert(certificate, intermediates, now)
             .map_err(TrustError::Invalid)?;
         let (subject, validity, public_key) = Subject::with_key(certificate)?;

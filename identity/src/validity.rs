@@ -41,6 +41,12 @@ impl Validity {
         })
     }
 
+    /// Returns the period from 1970 to the end of the year 9999, which means no expiry (RFC 5280, section 4.1.2.5).
+    pub(crate) fn always() -> Self {
+        Self::between(Duration::ZERO, Duration::from_secs(253_402_300_799))
+            .expect("both dates exist")
+    }
+
     /// Returns the same validity, but with a beginning after `unix_time`, since the Unix epoch.
     ///
     /// A node that was revoked at `unix_time` needs such a certificate. A validity that begins

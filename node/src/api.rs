@@ -72,6 +72,7 @@ pub mod config {
     pub use crate::core::limits::Limits;
     pub use crate::core::mailbox::{MailboxConfig, Overflow};
     pub use crate::node::config::{ConfigError, PORT};
+    pub use crate::node::data_dir::cluster_record::{CLUSTER_RECORD, check_data_dir};
     pub use crate::node::seeds::{Seed, SeedError};
 }
 
@@ -87,6 +88,7 @@ pub mod errors {
     pub use crate::core::message::headers::HeadersError;
     pub use crate::core::registry::OpenError;
     pub use crate::local_cluster::{LocalClusterError, NotJoinedError};
+    pub use crate::node::data_dir::error::DataDirError;
     pub use crate::node::data_dir::{IncarnationError, RevokedError, SchemasError};
     pub use crate::node::error::StartError;
     pub use crate::session::errors::{
@@ -129,10 +131,10 @@ pub mod gateway {
 /// Certificates, the cluster's authority, and the revocation lists that it signs.
 pub mod identity {
     pub use tidings_identity::{
-        Authority, AuthorityError, AuthorityKey, ClusterName, DamagedFile, Document, DocumentWatch,
-        Documents, ForeignListError, IdentityError, LearnOutcome, NodeCertificate, Renewable,
-        RevocationList, RevocationListError, RevocationWatch, Revocations, RevokeError, Validity,
-        ValidityError,
+        Authorities, Authority, AuthorityError, AuthorityKey, ClusterName, DamagedFile, Document,
+        DocumentWatch, Documents, ForeignListError, IdentityError, LearnOutcome, NodeCertificate,
+        Renewable, RevocationList, RevocationListError, RevocationWatch, Revocations, RevokeError,
+        Validity, ValidityError,
     };
 
     pub use crate::node::error::RenewError;
@@ -156,7 +158,9 @@ pub mod jobs {
     pub use crate::features::jobs::schedule::{Schedule, ScheduleError};
     pub use crate::features::jobs::stats::{JobHandOver, JobStats};
     pub use crate::features::jobs::store::disk::{Disk, DiskFile};
-    pub use crate::features::jobs::store::repair::{StoreRepair, StoreRepairError, repair_store};
+    pub use crate::features::jobs::store::repair::{
+        StoreRepair, StoreRepairError, count_unfinished, repair_store,
+    };
     pub use crate::features::jobs::worker::{Job, RetryDelay, Worker, WorkerControl};
     pub use crate::session::job_output::{JobFollowing, JobOutput};
     pub use crate::session::jobs::Jobs;

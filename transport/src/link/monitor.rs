@@ -154,18 +154,20 @@ pub(crate) async fn monitor_certificates(links: Arc<Links>) {
     let (mut checked, mut expiry) = (0, Duration::MAX);
     let mut ticks = every(&links, CERTIFICATE_CHECK_INTERVAL);
     let opened = || links.counters.links_opened.load(Relaxed);
+    let mut renewed_at = None;
     loop {
-        let is_renewed = tokio::select! {
+        tokio::select! {
             // The wall clock may jump, so a timer for a certificate's expiry would not be reliable.
             _ = ticks.tick() => {
                 if opened() == checked && links.tasks.net().unix_time() < expiry {
                     continue;
                 }
-                false
             }
-            () = revocations.changed() => false,
-            () = credentials.renewed.notified() => true,
-        };
+            () = revocations.changed() => {}
+            () = credentials.renewed.notified() => renewed_at = Some(Instant::now()),
+        }
+        // A handshake that began before the renewal has used the former authorities.
+        let is_renewed = renewed_at.is_some_and(|at| at.elapsed() < HANDSHAKE_AGE_MAX);
         (checked, expiry) = (opened(), Duration::MAX);
         for link in links.links_up() {
             expiry = expiry.min(link.validity.not_after());
@@ -208,6 +210,8 @@ const GRACES_PER_ANSWER: u32 = 5;
 const INSPECTIONS_PER_KEEP_ALIVE: u64 = 8;
 /// Short enough to end a link within a second of its certificate's expiry.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Twice the largest `handshake_timeout`.
+const HANDSHAKE_AGE_MAX: Duration = Duration::from_secs(120);
 /// The least time between two warnings about one peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 

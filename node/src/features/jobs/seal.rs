@@ -97,7 +97,7 @@ impl Sealer {
         )
     }
 
-    /// Checks the certificate as of the time of the signature, because a job may outlive it.
+    /// Checks the certificate as of the time of the signature, because a job may outlive it and its authority.
     fn certificate(&self, seal: &Seal, credentials: &Credentials) -> Option<VerifiedCertificate> {
         let mut checked = self.checked.lock();
         if checked
@@ -107,7 +107,7 @@ impl Sealer {
             let chain: Vec<Vec<u8>> = decode(&seal.chain)?;
             let chain: Vec<_> = chain.into_iter().map(Into::into).collect();
             let signed = Duration::from_secs(seal.signed_s);
-            let certificate = credentials.trust.check(&chain, signed).ok()?;
+            let certificate = credentials.trust.check_past(&chain, signed).ok()?;
             *checked = Some((seal.chain.clone(), certificate));
         }
         checked.as_ref().map(|(_, certificate)| certificate.clone())
