@@ -1,4 +1,4 @@
-//! Lets nodes join with a token, and renews their certificates.
+//! Lets nodes join with a token, renews their certificates, and replaces their authority.
 //!
 //! The [`Issuer`] is the node whose TLS directory holds the authority's key and a ledger of tokens
 //! and names. A joining node sends it a [`Token`] and a public key over TCP, directly or through
@@ -15,6 +15,7 @@ mod messages;
 mod node_key;
 mod renewal;
 mod revocations;
+mod rotation;
 mod server;
 mod tls;
 mod token;
@@ -27,12 +28,15 @@ use tokio::sync::mpsc;
 
 use crate::tls::status::CertificateStatus;
 
-pub use client::{RequestError, answers_over_udp, request, request_through, request_with_path};
+pub use client::{
+    RequestError, answers_over_udp, has_replaced, request, request_through, request_with_path,
+};
 pub use issuer::{Issuer, IssuerError};
 pub use ledger::Offer;
 pub use messages::{Refusal, Request, Welcome};
 pub use node_key::{NodeKey, NodeKeyError};
 pub use renewal::enable_renewal;
+pub use rotation::{Obstacle, Rotation, RotationRequest, Stage, Step};
 pub use token::{Token, TokenError};
 
 /// Starts the tasks of a node with this TLS directory. Only an issuer passes its guests.
@@ -42,6 +46,15 @@ pub(crate) fn start(
     guests: Option<mpsc::Receiver<Guest>>,
     status: &CertificateStatus,
 ) {
+    match guests {
+        Some(_) => node.spawn(rotation::drive(node.clone(), tls_dir.into())),
+        None => node.spawn(rotation::follow(
+            node.clone(),
+            tls_dir.into(),
+            status.clone(),
+        )),
+    }
+    status.set_joined(guests.is_none() && renewal::is_enabled(tls_dir));
     if let Some(guests) = guests {
         let dir = tls_dir.to_owned();
         let answer = move |node, guest| server::answer(node, dir.clone(), guest);

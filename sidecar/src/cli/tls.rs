@@ -1,5 +1,7 @@
-//! `tidings tls`: creates and revokes the certificates of a cluster. These
+//! `tidings tls`: creates, replaces and revokes the certificates of a cluster. These
 //! commands only read and write local files. They never contact a node.
+
+pub(super) mod rotate;
 
 use std::path::PathBuf;
 
@@ -18,7 +20,7 @@ use crate::cli::setup::validity::{NO_VALIDITY, ValidityArgs};
 /// A command on certificates.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TlsCommand {
-    /// Create the authority of a cluster
+    /// Create or replace the authority of a cluster
     #[command(subcommand)]
     Ca(CaCommand),
     /// Create the certificates of its nodes
@@ -31,6 +33,9 @@ pub(crate) enum TlsCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum CaCommand {
     Create(CaCreateArgs),
+    Rotate(rotate::RotateArgs),
+    /// Show how far `rotate` has come, and for which nodes it waits
+    Status(rotate::IssuerArgs),
 }
 
 /// A command on a node's certificate.
@@ -43,6 +48,8 @@ impl TlsCommand {
     pub(crate) fn execute(&self) -> anyhow::Result<()> {
         match self {
             Self::Ca(CaCommand::Create(args)) => ca_create(args),
+            Self::Ca(CaCommand::Rotate(args)) => rotate::rotate(args),
+            Self::Ca(CaCommand::Status(args)) => rotate::status(args),
             Self::Cert(CertCommand::Create(args)) => cert_create(args),
             Self::Revoke(args) => revoke(args),
         }
@@ -166,6 +173,7 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
         .with_context(|| format!("cannot revoke {}", args.node))?;
     let file = (REVOKED, list.as_bytes(), PUBLIC);
     files::write(&ca_dir, &[file], true)?;
+    rotate::warn_of_unmoved_nodes(&ca_dir);
     let (node, cluster, dir) = (&args.node, authority.cluster(), ca_dir.display());
     let (number, nodes) = (list.sequence(), list.entries().count());
     let next = match Issuer::is_in(&ca_dir) {

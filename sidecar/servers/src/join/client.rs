@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tidings::config::{Net, Proxy, SystemNet, TcpOrigin};
 use tidings::gateway::TcpPath;
+use tidings::identity::Authorities;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
@@ -32,7 +33,7 @@ pub enum RequestError {
     /// The server has another authority than the token.
     #[error(
         "the server does not have the authority of this token, so the token was not sent; check \
-         the address"
+         the address, or get a new token if the cluster has replaced its authority"
     )]
     OtherAuthority,
     /// The handshake failed for another reason.
@@ -105,6 +106,23 @@ pub async fn request_with_path(
     };
     let welcome = timeout(ANSWER_MAX, exchange).await??;
     Ok((welcome, path))
+}
+
+/// Returns whether the token's authority has replaced one in this PEM text, as the issuer says. It does not
+/// send the token.
+///
+/// # Errors
+/// The reason why there is no answer of the token's authority.
+pub async fn has_replaced(
+    proxy: Option<&Proxy>,
+    issuer: &Address,
+    token: &Token,
+    ca_pem: &[u8],
+) -> Result<bool, RequestError> {
+    let (_, stream) = connect(proxy, issuer, &tls::connector(token.authority)?).await?;
+    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let known = Authorities::parse(ca_pem);
+    Ok(known.certificates().any(|der| shown.contains(&der.into())))
 }
 
 /// Returns whether the node at this address answers over UDP, within two seconds.

@@ -6,8 +6,9 @@ use std::time::Duration;
 use rustls::pki_types::pem;
 use tidings::config::{Net, SystemNet};
 use tidings::identity::{
-    Authority, AuthorityError, RevocationList, Revocations, Validity, ValidityError,
+    Authority, AuthorityError, Document, RevocationList, Revocations, Validity, ValidityError,
 };
+use tidings::policy::SignedPolicy;
 use tidings::{Node, NodeId};
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -26,9 +27,9 @@ use crate::tls::files::{self, CA_KEY, FileError, PUBLIC};
 /// cannot be read or written.
 pub struct Issuer {
     dir: PathBuf,
-    authority: Authority,
-    revoked: Option<RevocationList>,
-    ledger: Ledger,
+    pub(super) authority: Authority,
+    pub(super) revoked: Option<RevocationList>,
+    pub(super) ledger: Ledger,
     /// The running node, which may know further members and revocations.
     node: Option<Node>,
     _lock: File,
@@ -88,6 +89,13 @@ impl Issuer {
         })
     }
 
+    pub(super) fn of_node(node: &Node, dir: &Path) -> Result<Self, IssuerError> {
+        Ok(Self {
+            node: Some(node.clone()),
+            ..Self::open(dir)?
+        })
+    }
+
     /// Makes a token that lasts this long.
     pub fn token(&mut self, offer: Offer, valid_for: Duration) -> Result<Token, IssuerError> {
         let token = Token::create(self.authority.certificate_pem())?;
@@ -126,9 +134,15 @@ impl Issuer {
         node: &NodeId,
         NodeKey(key): NodeKey,
     ) -> Result<String, IssuerError> {
+        let certificate = self.assign(node, key)?;
+        self.store()?;
+        Ok(certificate)
+    }
+
+    /// Gives a name to a key, and returns its certificate. The caller stores the ledger.
+    pub(super) fn assign(&mut self, node: &NodeId, key: PublicKey) -> Result<String, IssuerError> {
         let not_before = self.decide(|_, facts| facts.beginning(node))?;
         self.ledger.assign(node, Some(key), not_before);
-        self.store()?;
         self.sign(node, key, not_before)
     }
 
@@ -193,13 +207,9 @@ impl Issuer {
         dir: &Path,
         step: impl FnOnce(&mut Self) -> anyhow::Result<T> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let (node, dir) = (Some(node.clone()), dir.to_owned());
-        let done = spawn_blocking(move || {
-            step(&mut Self {
-                node,
-                ..Self::open(&dir)?
-            })
-        });
+        let node = node.clone();
+        let dir = dir.to_owned();
+        let done = spawn_blocking(move || step(&mut Self::of_node(&node, &dir)?));
         let done = done.await.map_err(|_| Refusal::Unavailable)?;
         done.map_err(|error| {
             error.downcast().unwrap_or_else(|error| {
@@ -213,6 +223,12 @@ impl Issuer {
         &mut self,
         decide: impl FnOnce(&mut Ledger, &Facts) -> T,
     ) -> Result<T, IssuerError> {
+        let facts = self.facts()?;
+        self.ledger.apply_revocations(&facts);
+        Ok(decide(&mut self.ledger, &facts))
+    }
+
+    pub(super) fn facts(&self) -> Result<Facts, IssuerError> {
         let now = SystemNet.unix_time();
         let heard = self.node.as_ref().and_then(Node::revocations);
         let heard = heard.map(Revocations::lists).unwrap_or_default();
@@ -224,16 +240,20 @@ impl Issuer {
         }
         let members = self.node.iter().flat_map(Node::nodes);
         let not_before = Validity::starting(now, Duration::ZERO)?.not_before();
-        let facts = Facts {
+        Ok(Facts {
             now: now.as_secs(),
             not_before: not_before.as_secs(),
             revoked,
             members: members
                 .map(|member| (member.run.node, member.live))
                 .collect(),
-        };
-        self.ledger.apply_revocations(&facts);
-        Ok(decide(&mut self.ledger, &facts))
+        })
+    }
+
+    /// Returns the newest policy of this authority that the running node knows.
+    pub(super) fn own_policy(&self) -> Option<SignedPolicy> {
+        let mut known = self.node.as_ref()?.policies()?.lists().into_iter();
+        known.find(|policy| Some(*policy.authority()) == self.authority.public_key())
     }
 
     fn sign(&self, node: &NodeId, key: PublicKey, not_before: u64) -> Result<String, IssuerError> {
@@ -267,7 +287,7 @@ pub(super) fn read_authority(
 }
 
 fn store(dir: &Path, ledger: &Ledger, force: bool) -> Result<(), IssuerError> {
-    let json = serde_json::to_vec_pretty(ledger).expect("names and numbers always serialise");
+    let json = ledger.to_json();
     Ok(files::write(dir, &[(Issuer::FILE, &json, PUBLIC)], force)?)
 }
 

@@ -27,6 +27,9 @@ pub(super) struct Ledger {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     ephemeral_tokens: BTreeMap<Hex<32>, EphemeralGrant>,
     nodes: BTreeMap<NodeId, Holder>,
+    /// The holders that are known only by their certificates, which a thief of the authority's key can make too.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) adopted: BTreeSet<NodeId>,
 }
 
 /// The nodes that a token admits.
@@ -102,6 +105,7 @@ impl Ledger {
             tokens: BTreeMap::new(),
             ephemeral_tokens: BTreeMap::new(),
             nodes: BTreeMap::new(),
+            adopted: BTreeSet::new(),
         }
     }
 
@@ -193,6 +197,7 @@ impl Ledger {
         let known = self.nodes.get(node);
         let is_newer = known.is_none_or(|known| known.not_before < not_before);
         if is_newer {
+            self.adopted.insert(node.clone());
             self.nodes.insert(
                 node.clone(),
                 Holder {
@@ -275,6 +280,45 @@ impl Ledger {
 
     pub(super) fn lease(&self, node: &NodeId) -> Option<Lease> {
         self.nodes.get(node)?.lease
+    }
+
+    /// Returns whether the node has a key that may be certified again.
+    pub(super) fn has_key(&self, node: &NodeId, facts: &Facts) -> bool {
+        let holder = self.nodes.get(node);
+        holder.is_some_and(|holder| {
+            holder.key.is_some() && !holder.is_revoked(facts.revoked_at(node))
+        })
+    }
+
+    /// Returns the nodes that belong to the cluster, whether or not they run.
+    pub(super) fn admitted<'a>(&'a self, facts: &'a Facts) -> BTreeSet<&'a NodeId> {
+        let is_admitted = |node: &&NodeId| match self.nodes.get(*node) {
+            _ if facts.members.get(*node) == Some(&true) => true,
+            Some(holder) => {
+                !holder.is_revoked(facts.revoked_at(node)) && !holder.has_lapsed(node, facts)
+            }
+            None => facts.revoked_at(node).is_none(),
+        };
+        self.nodes
+            .keys()
+            .chain(facts.members.keys())
+            .filter(is_admitted)
+            .collect()
+    }
+
+    /// Forgets the holder that a revocation covers, before the revocation itself is forgotten.
+    pub(super) fn forget_revoked(&mut self, node: &NodeId, revoked_at: u64) {
+        if self
+            .nodes
+            .get(node)
+            .is_some_and(|holder| holder.is_revoked(Some(revoked_at)))
+        {
+            self.nodes.remove(node);
+        }
+    }
+
+    pub(super) fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec_pretty(self).expect("names and numbers always serialise")
     }
 }
 

@@ -93,12 +93,7 @@ pub(super) async fn keep_renewed(node: Node, dir: PathBuf, renewer: Arc<Renewer>
         let is_on = !matches!(renewed, Ok(false));
         renewer.result.send_replace(is_on.then(|| RenewalAnswer {
             issuer: issuer.clone(),
-            problem: renewed.err().map(|error| {
-                format!("{error:#}")
-                    .chars()
-                    .take(PROBLEM_CHARS_MAX)
-                    .collect()
-            }),
+            problem: renewed.as_ref().err().map(shortened),
         }));
     }
 }
@@ -119,14 +114,14 @@ async fn renew(node: &Node, dir: &Path, issuer: &mut Option<NodeId>) -> anyhow::
             continue;
         };
         let checked = answer.map_err(Into::into).and_then(|certificate| {
-            let not_after = present.check(&certificate)?;
+            let not_after = present.check(&present.ca, &certificate)?;
             anyhow::Ok((certificate, not_after))
         });
         match checked {
             Ok((certificate, not_after)) if not_after > present.not_after => {
                 *issuer = Some(asked.run.node);
                 if time_left(not_after) / 2 >= time_left(present.not_after) {
-                    store(dir, certificate).await?;
+                    store(dir, present.certificate, certificate).await?;
                     let expires_unix = not_after.as_secs();
                     info!(expires_unix, "renewed the node's certificate");
                 }
@@ -142,6 +137,11 @@ async fn renew(node: &Node, dir: &Path, issuer: &mut Option<NodeId>) -> anyhow::
             }
             Err(error) => problem = error,
         }
+    }
+    if present.is_issuer {
+        // Members only hear that the issuer is unavailable, but its own operator needs the cause.
+        let dir = dir.to_owned();
+        spawn_blocking(move || Issuer::open(&dir)).await??;
     }
     Err(problem)
 }
@@ -166,17 +166,32 @@ async fn ask(
     timeout(ANSWER_MAX, answer).await.ok()?.ok()
 }
 
-async fn store(dir: &Path, certificate: String) -> anyhow::Result<()> {
+/// Replaces the `present` certificate, unless a rotation has brought one of a newer authority meanwhile.
+async fn store(dir: &Path, present: Bytes, certificate: String) -> anyhow::Result<()> {
     let dir = dir.to_owned();
-    let write = move || files::write(&dir, &[(NODE, certificate.as_bytes(), PUBLIC)], true);
-    Ok(spawn_blocking(write).await??)
+    let write = move || {
+        // Renewal must also work on a file system without locks.
+        let _lock = files::lock(&dir);
+        if fs::read(dir.join(NODE))? == present {
+            files::write(&dir, &[(NODE, certificate.as_bytes(), PUBLIC)], true)?;
+        }
+        Ok(())
+    };
+    spawn_blocking(write).await?
+}
+
+pub(super) fn shortened(problem: &anyhow::Error) -> String {
+    format!("{problem:#}")
+        .chars()
+        .take(PROBLEM_CHARS_MAX)
+        .collect()
 }
 
 /// The content of the node's TLS directory.
-struct Present {
-    ca: String,
+pub(super) struct Present {
+    pub(super) ca: String,
     key: String,
-    certificate: Bytes,
+    pub(super) certificate: Bytes,
     node: NodeId,
     not_after: Duration,
     is_issuer: bool,
@@ -184,7 +199,7 @@ struct Present {
 
 impl Present {
     /// Returns none if the node does not renew its certificate.
-    fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+    pub(super) fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
         if !is_enabled(dir) {
             return Ok(None);
         }
@@ -199,9 +214,9 @@ impl Present {
         }))
     }
 
-    /// Returns the end of a certificate, if the authority has issued it for this name and key.
-    fn check(&self, certificate: &str) -> anyhow::Result<Duration> {
-        let identity = Identity::from_pem(&self.ca, certificate, &self.key)?;
+    /// Returns the end of a certificate, if an authority in `ca` has issued it for this name and key.
+    pub(super) fn check(&self, ca: &str, certificate: &str) -> anyhow::Result<Duration> {
+        let identity = Identity::from_pem(ca, certificate, &self.key)?;
         let (trust, now) = (identity.trust()?, SystemNet.unix_time());
         trust.check(&identity.chain(), now)?;
         let name = identity.name();

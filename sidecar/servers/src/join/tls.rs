@@ -14,18 +14,20 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, PeerIncompatible, ServerConfig,
     SignatureScheme,
 };
-use tidings::identity::Authority;
+use tidings::identity::{Authorities, Authority};
 use tokio_rustls::TlsConnector;
 
 use super::token::{Fingerprint, fingerprint};
 
 pub(super) fn server(authority: &Authority) -> anyhow::Result<Arc<ServerConfig>> {
-    let certificate = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes())?;
+    // The earlier authorities follow, so that a node which has missed a rotation recognises its cluster.
+    let authorities = Authorities::parse(authority.certificate_pem());
+    let chain = authorities.certificates().map(|der| der.to_vec().into());
     let key = PrivateKeyDer::from_pem_slice(authority.key_pem().as_bytes())?;
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])?
         .with_no_client_auth()
-        .with_single_cert(vec![certificate], key)?;
+        .with_single_cert(chain.collect(), key)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))

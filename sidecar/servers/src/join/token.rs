@@ -5,6 +5,7 @@ use data_encoding::BASE32_NOPAD;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
+use tidings::identity::Authorities;
 
 use super::hex::Hex;
 use crate::address::unquoted;
@@ -42,10 +43,11 @@ impl Token {
         })
     }
 
-    /// Returns whether the token belongs to one of the authorities in this PEM text.
+    /// Returns whether the token belongs to one of the authorities in this PEM text, or to a former one.
     pub fn is_of(&self, ca_pem: &[u8]) -> bool {
-        let mut certificates = CertificateDer::pem_slice_iter(ca_pem).flatten();
-        certificates.any(|certificate| fingerprint(&certificate) == self.authority)
+        let authorities = Authorities::parse(ca_pem);
+        let mut certificates = authorities.certificates();
+        certificates.any(|certificate| fingerprint(certificate) == self.authority)
     }
 }
 
@@ -85,7 +87,7 @@ impl FromStr for Token {
     }
 }
 
-pub(super) fn fingerprint(certificate: &CertificateDer<'_>) -> Fingerprint {
+pub(super) fn fingerprint(certificate: &[u8]) -> Fingerprint {
     sha256(certificate)
 }
 

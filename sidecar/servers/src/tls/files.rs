@@ -21,6 +21,8 @@ pub const NODE: &str = "node.pem";
 pub const NODE_KEY: &str = "node-key.pem";
 /// The file name of the revocation list.
 pub const REVOKED: &str = RevocationList::FILE;
+/// The name of a file that exists while the issuer writes the files of a new authority.
+pub(crate) const JOURNAL: &str = "rotation.journal";
 
 /// Why a file of an authority or a node cannot be used. Each variant names the file or directory.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +58,11 @@ pub enum FileError {
          of its nodes has in its data directory"
     )]
     ForeignList(PathBuf),
+    /// The files of a new authority are not all written.
+    #[error(
+        "the authority in {0} is half replaced; its node completes that when it runs and can write there"
+    )]
+    HalfReplaced(PathBuf),
 }
 
 /// Writes files into a directory, and creates the directory if necessary.
@@ -117,6 +124,9 @@ pub fn read_authority(directory: &Path) -> Result<(Authority, Option<RevocationL
 /// # Errors
 /// When a file is unreadable, or the files do not belong together.
 pub fn read_keys(directory: &Path) -> Result<Authority, FileError> {
+    if directory.join(JOURNAL).exists() {
+        return Err(FileError::HalfReplaced(directory.into()));
+    }
     let read = |name: &str| -> Result<String, FileError> {
         let path = directory.join(name);
         let bytes = fs::read(&path).map_err(|error| FileError::ReadAuthority(path, error))?;

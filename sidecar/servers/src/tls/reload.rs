@@ -66,6 +66,14 @@ pub(crate) async fn reload(dir: &Path, node: &Node) -> Result<(), ReloadError> {
     }
 }
 
+/// Like [`reload`], but succeeds as long as the certificates are in use.
+pub(crate) async fn reload_certificates(dir: &Path, node: &Node) -> Result<(), ReloadError> {
+    match reload(dir, node).await {
+        Err(ReloadError::Damaged(_) | ReloadError::Superseded) => Ok(()),
+        reloaded => reloaded,
+    }
+}
+
 /// Reads the files again after each change. A new certificate comes as
 /// several files, so this waits until they are unchanged for one [`CHECK_INTERVAL`].
 pub(crate) async fn reload_on_change(dir: PathBuf, node: Node, status: CertificateStatus) {

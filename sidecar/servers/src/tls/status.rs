@@ -1,12 +1,15 @@
 //! What may end a node's certificate later: failing renewal, and the expiry of its authority.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use tidings::Node;
+use tidings::identity::Authorities;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -20,6 +23,8 @@ use crate::api::{AuthorityAnswer, RenewalAnswer};
 pub(crate) struct CertificateStatus {
     authority: Arc<Mutex<Option<AuthorityAnswer>>>,
     renewer: Arc<Mutex<Weak<Renewer>>>,
+    /// Whether another node renews the certificate.
+    has_joined: Arc<AtomicBool>,
 }
 
 /// The part of the status that belongs to the task that renews.
@@ -37,6 +42,15 @@ impl CertificateStatus {
         let renewer = Arc::default();
         *self.renewer.lock() = Arc::downgrade(&renewer);
         renewer
+    }
+
+    pub(crate) fn set_joined(&self, has_joined: bool) {
+        self.has_joined.store(has_joined, Relaxed);
+    }
+
+    /// Whether the node depends on an issuer, but neither has a peer nor looks for one.
+    pub(crate) fn lacks_seeds(&self, node: &Node) -> bool {
+        self.has_joined.load(Relaxed) && !node.view().has_live_peer() && node.alone().is_none()
     }
 
     pub(crate) fn renewal(&self) -> Option<RenewalAnswer> {
@@ -90,6 +104,7 @@ fn authority_in(dir: &Path) -> Option<AuthorityAnswer> {
     Some(AuthorityAnswer {
         not_after_unix: intermediate.or(root)?.try_into().unwrap_or_default(),
         intermediate: intermediate.is_some(),
+        rotating: Authorities::parse(std::fs::read(dir.join(CA)).ok()?).is_rotating(),
     })
 }
 
