@@ -25,8 +25,8 @@ pub struct Names {
     finders: BTreeMap<u64, Finder>,
     /// When the last freeze of each host began.
     frozen_at: BTreeMap<usize, Duration>,
-    /// The writers that must learn of their end in this very moment, each with the reason.
-    must_end: Vec<(Duration, u64, String)>,
+    /// The writers that must learn of their end in this very moment, each with the client that is the cause, and the reason.
+    must_end: Vec<(Duration, u64, u64, String)>,
     tally: Tally,
 }
 
@@ -157,6 +157,8 @@ impl Names {
             NameEvent::Opened(id) => self.grant(client, id, truth),
             NameEvent::Released => self.writer(client).ended = Some(truth.at),
             NameEvent::Lost(code) => {
+                // A stream can end while its node still announces it. Its writer then never has the name.
+                self.must_end.retain(|(_, _, cause, _)| *cause != client);
                 self.writer(client).ended = Some(truth.at);
                 let writer = &self.writers[&client];
                 if !self.has_cause(writer, code, truth) {
@@ -177,8 +179,12 @@ impl Names {
                         .iter()
                         .find(|(_, writer)| writer.id == finder.found)
                 {
-                    self.must_end
-                        .push((truth.at, *number, format!("{finder} has stopped it")));
+                    self.must_end.push((
+                        truth.at,
+                        *number,
+                        client,
+                        format!("{finder} has stopped it"),
+                    ));
                 }
             }
         }
@@ -214,7 +220,7 @@ impl Names {
         for (number, rival) in &self.writers {
             if rival.name == writer.name && rival.is_protected_on(writer.run, truth) {
                 self.must_end
-                    .push((now, *number, format!("{writer} has got the name")));
+                    .push((now, *number, client, format!("{writer} has got the name")));
             }
         }
         let connected = truth.running().filter(|run| {
@@ -229,7 +235,7 @@ impl Names {
     }
 
     fn check_ends(&mut self, now: Duration) -> Result<(), String> {
-        while let Some((_, number, reason)) = self.must_end.pop_if(|(at, ..)| *at < now) {
+        while let Some((_, number, _, reason)) = self.must_end.pop_if(|(at, ..)| *at < now) {
             let writer = &self.writers[&number];
             if writer.is_open() {
                 return Err(format!("names: {writer} goes on, although {reason}"));
