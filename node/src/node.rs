@@ -17,6 +17,7 @@ mod expiry;
 mod jobs;
 mod known_peers;
 mod last_values;
+mod own_addrs;
 pub(crate) mod policy;
 pub(crate) mod reachability;
 mod receiving;
@@ -31,7 +32,7 @@ mod wiring;
 mod gateways;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -41,13 +42,15 @@ use tidings_membership::{
     TopicInfo, TopicRecord, TopicSummary, View, Watch, WatchFilter,
 };
 use tidings_transport::{Checkup, LinkInfo, Net, Transport};
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use self::config::Config;
+use self::data_dir::cluster_record::ClusterRecord;
+use self::data_dir::lock::DirLock;
 use self::error::RenewError;
 use self::last_values::succession;
 use self::search::Search;
@@ -102,6 +105,11 @@ struct Inner {
     diagnoses: Semaphore,
     /// None without a data directory.
     kept_file: Option<Arc<KeptFile>>,
+    /// A task owns the lock, so that a clone of a node that has stopped does not keep it.
+    dir_lock: Weak<DirLock>,
+    /// None without a data directory, and for a node on its own.
+    cluster_record: Option<watch::Sender<ClusterRecord>>,
+    data_dir_warning: Option<String>,
     #[cfg(feature = "jobs")]
     jobs: Arc<Service>,
     net: Arc<dyn Net>,
@@ -140,6 +148,11 @@ impl Node {
         &self.inner.config
     }
 
+    /// Says why the data directory may be the wrong one, if its last node had another name or authority.
+    pub fn data_dir_warning(&self) -> Option<&str> {
+        self.inner.data_dir_warning.as_deref()
+    }
+
     /// The period in which the node's certificate is valid; none for a node on its own.
     pub fn certificate(&self) -> Option<Validity> {
         self.transport().map(Transport::validity)
@@ -170,6 +183,9 @@ impl Node {
         #[cfg(feature = "jobs")]
         self.inner.jobs.router.renew(credentials.clone());
         self.inner.sessions.membership.renew(credentials);
+        if let Some(record) = &self.inner.cluster_record {
+            record.send_replace(ClusterRecord::of(identity));
+        }
         Ok(())
     }
 
@@ -502,6 +518,11 @@ impl Node {
 
 impl Inner {
     async fn leave(&self, claims_released: impl Future<Output = ()>) {
+        // The kept messages are written after the tasks have been cancelled.
+        let _dir_lock = self
+            .dir_lock
+            .upgrade()
+            .inspect(|lock| lock.announce_leave());
         let drain = self.config.drain.get();
         let until = Instant::now() + drain;
         self.sessions.leaving.cancel();
@@ -541,6 +562,9 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.token.cancel();
+        if let Some(lock) = self.dir_lock.upgrade() {
+            lock.release();
+        }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Replaces files so that a crash leaves either the old content or the new one.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
+
+use super::file_owner::{copy_owner, options};
 
 /// How long to wait before a write that has failed is tried again.
 pub(crate) const WRITE_AGAIN: Duration = Duration::from_secs(10);
@@ -13,15 +15,31 @@ pub(crate) const WRITE_AGAIN: Duration = Duration::from_secs(10);
 /// the file has either its old content or the new one.
 ///
 /// On Unix the file has this `mode` from its first moment on. If others may read it, it gets the
-/// owner of its directory, so that a service can read what root has written with any umask.
+/// owner of its directory, so that a service can read what root has written with any umask. A private
+/// file keeps the owner of the file that it replaces.
 ///
 /// # Errors
 /// When the file cannot be written. It has its old content then.
 pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    match mode & 0o004 {
+        0 => replace_with_owner_of(path, path, bytes, mode),
+        _ => replace_data_file(path, bytes, mode),
+    }
+}
+
+/// Like [`replace_file`], but a private file also gets the owner of its directory.
+pub(crate) fn replace_data_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    replace_with_owner_of(&path.with_file_name("."), path, bytes, mode)
+}
+
+fn replace_with_owner_of(model: &Path, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default();
     let aside = path.with_file_name(OsString::from_iter([".".as_ref(), name, ".new".as_ref()]));
     let replace = || {
-        let mut file = create(&aside, mode)?;
+        // A crash may have left the file behind.
+        let _ = fs::remove_file(&aside);
+        let mut file = options(mode).create_new(true).open(&aside)?;
+        copy_owner(model, &file);
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&aside, path)
@@ -34,29 +52,4 @@ pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         let _ = File::open(directory).and_then(|directory| directory.sync_all());
     }
     Ok(())
-}
-
-/// Creates a file in place of one that a crash has left behind.
-fn create(path: &Path, mode: u32) -> io::Result<File> {
-    let _ = fs::remove_file(path);
-    let mut options = OpenOptions::new();
-    open_with_mode(options.write(true).create_new(true), path, mode)
-}
-
-#[cfg(unix)]
-fn open_with_mode(options: &mut OpenOptions, path: &Path, mode: u32) -> io::Result<File> {
-    use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-
-    let file = options.mode(mode).open(path)?;
-    if mode & 0o004 != 0 {
-        let owner = fs::metadata(path.with_file_name("."))?.uid();
-        // Only root may change the owner, and only root needs to.
-        let _ = fchown(&file, Some(owner), None);
-    }
-    Ok(file)
-}
-
-#[cfg(not(unix))]
-fn open_with_mode(options: &mut OpenOptions, path: &Path, _: u32) -> io::Result<File> {
-    options.open(path)
 }

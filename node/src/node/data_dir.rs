@@ -1,5 +1,9 @@
 //! The data directory: the last incarnation of the node, the revocations, the policy and the schemas.
-//! A node has to know them at start, before it has a link.
+//! A node has to know them at start, before it has a link. The directory belongs to one node of one cluster.
+
+pub(crate) mod cluster_record;
+pub(crate) mod error;
+pub(super) mod lock;
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -12,11 +16,14 @@ use tidings_identity::{
     RevocationListError, Revocations, SignedPolicy,
 };
 use tidings_membership::TopicRecord;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, warn};
 
-use crate::core::atomic_file::{WRITE_AGAIN, replace_file};
+use self::cluster_record::{CLUSTER_RECORD, ClusterRecord};
+use crate::core::atomic_file::{WRITE_AGAIN, replace_data_file};
+use crate::core::file_owner::{create_dirs, explain_denial};
 
 /// The file that holds the last incarnation as text.
 const INCARNATION: &str = "incarnation";
@@ -57,7 +64,10 @@ pub(crate) fn begin_run(data_dir: Option<&Path>, unix_ms: u64) -> Result<Run, In
             }
         }
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
-        Err(source) => return Err(IncarnationError::Read { path, source }),
+        Err(error) => {
+            let source = explain_denial(&path, error);
+            return Err(IncarnationError::Read { path, source });
+        }
     }
     let text = format!("{}\n", run.incarnation);
     match write(&path, text.as_bytes()) {
@@ -72,6 +82,26 @@ pub(crate) fn begin_run(data_dir: Option<&Path>, unix_ms: u64) -> Result<Run, In
 pub(crate) async fn store_incarnation(data_dir: PathBuf, incarnation: Incarnation) {
     let text = format!("{incarnation}\n");
     store(&data_dir.join(INCARNATION), text.into()).await;
+}
+
+/// Stores the record of the cluster at once. Returns the task that stores its later versions, and that
+/// tries again if the disk is full.
+pub(super) fn store_cluster_record(
+    data_dir: &Path,
+    mut record: watch::Receiver<ClusterRecord>,
+) -> impl Future<Output = ()> + use<> {
+    let path = data_dir.join(CLUSTER_RECORD);
+    let text = record.borrow().to_json();
+    let is_current = fs::read_to_string(&path).is_ok_and(|stored| stored == text);
+    if !is_current && write(&path, text.as_bytes()).is_err() {
+        record.mark_changed();
+    }
+    async move {
+        while record.changed().await.is_ok() {
+            let text = record.borrow_and_update().to_json();
+            store(&path, text.into()).await;
+        }
+    }
 }
 
 /// Returns the identity together with the revocations that an earlier run stored.
@@ -167,14 +197,14 @@ pub(super) async fn store(path: &Path, bytes: Bytes) {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    fs::create_dir_all(path.with_file_name(""))?;
+    create_dirs(&path.with_file_name(""))?;
     // A policy may hold the secrets that sign tokens.
     let mode = if path.ends_with(SignedPolicy::FILE) {
         0o600
     } else {
         0o644
     };
-    replace_file(path, bytes, mode)
+    replace_data_file(path, bytes, mode).map_err(|error| explain_denial(path, error))
 }
 
 /// Why the incarnation could not be determined. The node does not start then: with a number that it

@@ -1,4 +1,5 @@
 use super::config::ConfigError;
+use super::data_dir::error::DataDirError;
 use super::data_dir::{IncarnationError, RevokedError, SchemasError};
 
 /// Why a node did not start. Nothing of it is left running.
@@ -32,6 +33,9 @@ pub enum StartError {
     /// Gossip did not start.
     #[error("membership did not start")]
     Membership(#[from] tidings_membership::StartError),
+    /// The data directory belongs to another node, cluster or user.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
 }
 
 /// Why a node did not take a new identity. It keeps the one that it has.

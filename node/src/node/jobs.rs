@@ -71,6 +71,9 @@ impl Node {
     /// [`leave`](Self::leave) does the same within a quarter of its `drain` time. Call this before it to
     /// allow more time, and to learn whether jobs [remain](JobHandOver::remaining).
     pub async fn hand_over_jobs(&self, limit: Duration) -> JobHandOver {
+        if let Some(lock) = self.inner.dir_lock.upgrade() {
+            lock.announce_leave();
+        }
         self.inner.jobs.hand_over(limit).await
     }
 

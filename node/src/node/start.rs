@@ -1,6 +1,5 @@
 //! Starts the parts of a node, and connects them.
 
-use std::net::{Ipv6Addr, ToSocketAddrs};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -8,14 +7,17 @@ use parking_lot::Mutex;
 use tidings_identity::{ClusterName, Identity, NodeRun};
 use tidings_membership::{Credentials, EventSink, Membership, Pipe};
 use tidings_transport::{Budget, LinkOptions, Local, Net, SystemNet, Transport};
-use tokio::sync::{OnceCell, Semaphore, SetOnce, mpsc};
+use tokio::sync::{OnceCell, Semaphore, SetOnce, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use super::config::Config;
+use super::data_dir::cluster_record::ClusterRecord;
+use super::data_dir::lock::DirLock;
 use super::error::StartError;
+use super::own_addrs::{self, OwnAddrs};
 use super::reachability::DIAGNOSES_MAX;
 use super::receiving::Receiver;
 use super::search::Search;
@@ -85,6 +87,12 @@ impl Node {
         let name = config.name_with(identity.as_ref());
         let cluster = config.cluster_with(identity.as_ref());
         let limits = config.limits.clone();
+        let dir_lock = match &config.data_dir {
+            Some(dir) => DirLock::acquire(dir).await?.map(Arc::new),
+            None => None,
+        };
+        let cluster_record = config.data_dir.as_ref().and(identity.as_ref());
+        let cluster_record = cluster_record.map(ClusterRecord::of);
         let clock = Clock::start(Arc::clone(&net));
         let (stored, identity) = Stored::load(&config, identity, clock.unix_ms())?;
         let incarnation = stored.run.incarnation;
@@ -189,6 +197,9 @@ impl Node {
                 search: Arc::new(search),
                 diagnoses: Semaphore::new(DIAGNOSES_MAX),
                 kept_file,
+                dir_lock: dir_lock.as_ref().map(Arc::downgrade).unwrap_or_default(),
+                cluster_record: cluster_record.map(watch::Sender::new),
+                data_dir_warning: stored.warning.clone(),
                 #[cfg(feature = "jobs")]
                 jobs,
                 net,
@@ -208,6 +219,12 @@ impl Node {
             #[cfg(feature = "jobs")]
             job_inputs,
         };
+        if let Some(dir_lock) = dir_lock {
+            node.spawn(async move {
+                let _held = dir_lock;
+                std::future::pending().await
+            });
+        }
         node.spawn_tasks(stored, queues);
         Ok(node)
     }
@@ -263,9 +280,11 @@ impl Network<'_> {
             broker, features, ..
         } = &*self.receiver;
         let assured = &features.assured.tracker;
+        let remembered: Vec<_> = self.stored.peers.iter().map(|(_, addr)| *addr).collect();
         let (transport, credentials, pipe, events): (_, _, _, EventSink) = match identity {
             Some(identity) => {
-                let (transport, credentials, pipe) = self.start_links(identity)?;
+                let addrs = own_addrs::choose(config, &remembered, &**net).await;
+                let (transport, credentials, pipe) = self.start_links(identity, addrs)?;
                 #[cfg(feature = "jobs")]
                 features.jobs.renew(credentials.clone());
                 let events =
@@ -277,7 +296,6 @@ impl Network<'_> {
         let addrs @ [_, advertised] = transport.as_ref().map_or([config.listen; 2], |transport| {
             [transport.local_addr(), transport.advertise()]
         });
-        let remembered: Vec<_> = self.stored.peers.iter().map(|(_, addr)| *addr).collect();
         let search = Search::new(
             &config.seeds,
             &remembered,
@@ -313,20 +331,12 @@ impl Network<'_> {
     fn start_links(
         &self,
         identity: Identity,
+        (listen, advertise): OwnAddrs,
     ) -> Result<(Transport, Credentials, Pipe), StartError> {
         let Self { config, net, .. } = *self;
         if let Err(error) = self.cluster.check_linkable() {
             warn!(%error, "this node cannot link with others");
         }
-        let has_ipv6 = net.has_addr((Ipv6Addr::UNSPECIFIED, 0).into());
-        let source_addr = |target| net.source_addr(target).ok();
-        let (listen, advertise) = config.own_addrs(source_addr, has_ipv6).or_else(|_| {
-            // A closed network may have a route only to its proxy.
-            let proxy = config.links.proxy.as_ref();
-            let addrs = proxy.and_then(|proxy| proxy.host_and_port().to_socket_addrs().ok());
-            let source = addrs.and_then(|mut addrs| addrs.find_map(source_addr));
-            config.own_addrs(|_| source, has_ipv6)
-        })?;
         let local = Local {
             listen,
             advertise,

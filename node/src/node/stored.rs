@@ -1,6 +1,8 @@
 //! The state that a node takes over from its earlier runs.
 
 use std::error::Error;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -9,9 +11,14 @@ use tidings_membership::TopicRecord;
 use tracing::warn;
 
 use super::config::Config;
-use super::data_dir::Run;
+use super::data_dir::error::DataDirError;
+use super::data_dir::{Run, cluster_record};
 use super::error::StartError;
 use super::{data_dir, known_peers};
+use crate::core::file_owner::explain_denial;
+#[cfg(feature = "jobs")]
+use crate::features::jobs::store;
+use crate::features::kept;
 
 /// The content of the data directory at the start. It is empty for a node without one.
 pub(super) struct Stored {
@@ -22,6 +29,8 @@ pub(super) struct Stored {
     pub(super) are_schemas_lost: bool,
     /// Whether a file of the policy is damaged, and no copy of it is left.
     pub(super) is_policy_lost: bool,
+    /// Why the directory may be that of another node.
+    pub(super) warning: Option<String>,
 }
 
 impl Stored {
@@ -33,6 +42,11 @@ impl Stored {
         unix_ms: u64,
     ) -> Result<(Self, Option<Identity>), StartError> {
         let dir = config.data_dir.as_deref();
+        let check = |dir| cluster_record::check(dir, identity.as_ref(), config.cluster.as_ref());
+        let warning = dir.map_or(Ok(None), check)?;
+        if let Some(warning) = &warning {
+            warn!("{warning}; unless that is intended, give this node its own data_dir");
+        }
         let run = data_dir::begin_run(dir, unix_ms.max(config.incarnation_min))?;
         let (schemas, schemas_error) = data_dir::load_schemas(dir);
         let are_schemas_lost = schemas_error.is_some();
@@ -54,8 +68,30 @@ impl Stored {
             peers: peers.unwrap_or_default(),
             are_schemas_lost,
             is_policy_lost: is_policy_lost == Some(true),
+            warning,
         };
+        dir.map_or(Ok(()), |dir| stored.check_access(dir))?;
         Ok((stored, identity))
+    }
+
+    /// Fails if the node's user may not open the files that no peer can replace. The node would
+    /// otherwise refuse all jobs, or overwrite its kept messages.
+    fn check_access(&self, dir: &Path) -> Result<(), DataDirError> {
+        let check = |name| {
+            let path = dir.join(name);
+            match File::options().read(true).write(true).open(&path) {
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    Err(DataDirError::Denied(explain_denial(&path, error)))
+                }
+                _ => Ok(()),
+            }
+        };
+        #[cfg(feature = "jobs")]
+        check(store::FILE).and(check(store::RESERVE_FILE))?;
+        if self.peers.is_empty() {
+            check(kept::file::FILE)?;
+        }
+        Ok(())
     }
 
     /// Whether the node must publish nothing until a peer has replaced a damaged file.
@@ -96,6 +132,13 @@ fn load_documents(
             warn!(%error, "{POLICY_LOST}");
             is_policy_lost = true;
         }
+    }
+    if identity.has_only_former_policies() {
+        warn!(
+            error = "policy.signed is from a former authority",
+            "{POLICY_LOST}"
+        );
+        is_policy_lost = true;
     }
     Ok((identity, is_policy_lost))
 }

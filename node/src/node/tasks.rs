@@ -9,7 +9,7 @@ use tracing::warn;
 use super::answering::PeerQuestion;
 use super::last_values::{descriptions, repair, succession};
 use super::stored::Stored;
-use super::{Node, answering, data_dir, expiry, known_peers, recovery, search, wiring};
+use super::{Node, answering, data_dir, expiry, known_peers, own_addrs, recovery, search, wiring};
 use crate::core::broker::mailboxes::SessionTask;
 use crate::core::flow::credit_gate::Withholding;
 use crate::core::questions::long_polls;
@@ -37,6 +37,10 @@ impl Node {
         let sessions = self.sessions();
         let (features, membership) = (&sessions.features, &sessions.membership);
         let dir = &self.config().data_dir;
+        // Only a start that has succeeded binds the directory to a cluster.
+        if let Some((dir, record)) = dir.as_ref().zip(self.inner.cluster_record.as_ref()) {
+            self.spawn(data_dir::store_cluster_record(dir, record.subscribe()));
+        }
         if !stored.is_policy_lost {
             sessions.has_policy.cancel();
         }
@@ -129,6 +133,9 @@ impl Node {
                 dir.clone(),
                 revocations.clone(),
             ));
+            if self.config().listen.ip().is_unspecified() {
+                self.spawn(own_addrs::store(dir.clone(), transport.advertise().ip()));
+            }
             self.spawn(known_peers::store(
                 dir,
                 stored.peers,

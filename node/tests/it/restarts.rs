@@ -58,6 +58,20 @@ async fn kept_messages_survive_a_restart_of_all_nodes() {
     assert_eq!(start().await.stats().kept, MESSAGES);
 }
 
+#[tokio::test(start_paused = true)]
+async fn data_directory_is_locked_until_its_node_stops_in_any_way() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = async || Node::start(stored_in(dir.path()), None).await;
+    let dropped = start().await.unwrap();
+    assert!(start().await.unwrap_err().to_string().contains("in use"));
+    drop(dropped);
+    let cancelled = start().await.unwrap();
+    cancelled.token().cancel();
+    let left = start().await.unwrap();
+    left.leave().await;
+    start().await.unwrap();
+}
+
 #[tokio::test]
 async fn node_with_damaged_schemas_publishes_nothing_until_a_peer_has_replaced_them() {
     let (authority, dir) = (authority(), tempfile::tempdir().unwrap());

@@ -103,6 +103,10 @@ impl Engine {
                 .then(|| stats.nothing_handed_over(self.disk.is_some()));
         }
         stats.is_store_damaged = self.damaged.is_some();
+        stats.store_problem = match &self.failure {
+            Some(JobError::Store(problem)) => Some(problem.clone()),
+            _ => None,
+        };
         *self.router.stats.lock() = stats;
         effects
     }

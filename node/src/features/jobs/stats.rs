@@ -21,6 +21,8 @@ pub struct JobStats {
     /// Whether the store fails because its file is damaged. It then stays closed until the file is
     /// [repaired](crate::jobs::repair_store) or moved away.
     pub is_store_damaged: bool,
+    /// Why the store cannot be used, unless the cause is a full disk.
+    pub store_problem: Option<String>,
     /// The unfinished jobs here that should have a second copy, and have none on a connected node.
     pub lacking_copies: u64,
     /// The progress of the [hand-over](crate::Node::hand_over_jobs), once it has begun.

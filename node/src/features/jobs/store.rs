@@ -55,6 +55,21 @@ pub(super) struct Store {
     pub(super) is_on_disk: bool,
 }
 
+/// Decodes a stored summary, and returns it with the format of its store.
+fn read_summary(bytes: &[u8]) -> Result<(Summary, u8)> {
+    Ok(match bytes {
+        [FORMAT, summary @ ..] => (read(summary)?, FORMAT),
+        [SERIAL_FORMAT, rest @ ..] => {
+            let (serial_jobs, mut summary): (u64, Summary) = read(rest)?;
+            summary.serial_jobs = serial_jobs;
+            (summary, SERIAL_FORMAT)
+        }
+        [1, summary @ ..] => (migration::read_summary(summary)?, 1),
+        [format, ..] => return Err(StoreError::Format(*format)),
+        [] => return Err(StoreError::Damaged),
+    })
+}
+
 impl Store {
     /// Opens or creates the store of this node. It reads and checks the whole file.
     pub(super) fn open(disk: Option<&dyn Disk>, node: &NodeId) -> Result<Self> {
@@ -86,17 +101,7 @@ impl Store {
         let transaction = database.begin_write()?;
         let (mut summary, format) = match transaction.open_table(SUMMARY)?.get(())? {
             None => (Summary::new(node), FORMAT),
-            Some(stored) => match stored.value() {
-                [FORMAT, summary @ ..] => (read(summary)?, FORMAT),
-                [SERIAL_FORMAT, rest @ ..] => {
-                    let (serial_jobs, mut summary): (u64, Summary) = read(rest)?;
-                    summary.serial_jobs = serial_jobs;
-                    (summary, SERIAL_FORMAT)
-                }
-                [1, summary @ ..] => (migration::read_summary(summary)?, 1),
-                [format, ..] => return Err(StoreError::Format(*format)),
-                [] => return Err(StoreError::Damaged),
-            },
+            Some(stored) => read_summary(stored.value())?,
         };
         // The directory may be a copy, and two nodes must not pass for the same holder.
         if summary.node != *node {
@@ -249,8 +254,8 @@ pub(super) fn bytes_to_change(content_bytes: usize) -> u64 {
 }
 
 /// The name of the file in the data directory.
-pub(super) const FILE: &str = "jobs.redb";
-const RESERVE_FILE: &str = "jobs.reserve";
+pub(crate) const FILE: &str = "jobs.redb";
+pub(crate) const RESERVE_FILE: &str = "jobs.reserve";
 /// So many jobs can settle even with the last of the reserve.
 const SETTLED_AT_ONCE: usize = 64;
 /// One row: the format, followed by the [`Summary`].

@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, warn};
 
-use crate::core::atomic_file::{WRITE_AGAIN, replace_file};
+use crate::core::atomic_file::{WRITE_AGAIN, replace_data_file};
 use crate::core::questions::{decode, encode};
 use crate::features::last_values::LastValues;
 use crate::features::last_values::value::Value;
@@ -113,7 +113,7 @@ impl KeptFile {
         let mut content = appends_at.map_or(MAGIC.to_vec(), |_| Vec::new());
         due.iter().for_each(|value| put_record(&mut content, value));
         match appends_at {
-            None => replace_file(&self.path, &content, 0o600)?,
+            None => replace_data_file(&self.path, &content, 0o600)?,
             Some(_) => {
                 let mut file = OpenOptions::new().append(true).open(&self.path)?;
                 file.write_all(&content)?;
@@ -151,7 +151,7 @@ fn checksum(body: &[u8]) -> [u8; 8] {
     std::array::from_fn(|at| hash.as_ref()[at])
 }
 
-const FILE: &str = "kept";
+pub(crate) const FILE: &str = "kept";
 const MAGIC: &[u8] = b"tidings-kept\x01";
 /// The longest time that a change waits for its write.
 const INTERVAL: Duration = Duration::from_millis(250);

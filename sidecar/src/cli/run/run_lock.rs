@@ -1,15 +1,9 @@
-//! Shows other commands that a node runs with a data directory. The lock ends with its process.
+//! Finds out whether a node runs in a data directory, from the lock that each node holds there.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
 const FILE: &str = "lock";
-
-/// Marks the directory as in use until the result is dropped. The lock is only advisory.
-pub(crate) fn hold(data_dir: &Path) -> Option<File> {
-    let lock = File::create(data_dir.join(FILE)).ok()?;
-    lock.try_lock_shared().ok().map(|()| lock)
-}
 
 pub(crate) fn is_held(data_dir: &Path) -> bool {
     let is_locked = |lock: File| matches!(lock.try_lock(), Err(TryLockError::WouldBlock));

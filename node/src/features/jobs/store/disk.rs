@@ -1,7 +1,7 @@
 //! The seam between the store and the machine's disk.
 
 use std::fmt::Debug;
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +12,8 @@ use redb::{BackendError, StorageBackend};
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use tidings_transport::Task;
 use tokio::task::spawn_blocking;
+
+use crate::core::file_owner::{create_dirs, explain_denial, open_or_create};
 
 /// The files in which a node stores jobs. By default they are in its data directory. A simulation
 /// passes its own to [`Node::start_on_disk`](crate::Node::start_on_disk).
@@ -78,21 +80,14 @@ impl Disk for Directory {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        fs::create_dir_all(&self.0)?;
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true);
+        create_dirs(&self.0)?;
+        let path = self.0.join(name);
         // Payloads are the business of their agents alone.
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let file = options.open(self.0.join(name))?;
+        let file = open_or_create(&path, 0o600).map_err(|error| explain_denial(&path, error))?;
         file.try_lock()?;
         // The file may be new.
         self.sync();
-        Ok(Box::new(SystemFile {
-            #[cfg(target_os = "linux")]
-            file: file.try_clone()?,
-            backend: FileBackend::new(file),
-        }))
+        Ok(Box::new(SystemFile::new(file)?))
     }
 
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> Task {
@@ -102,11 +97,21 @@ impl Disk for Directory {
 }
 
 #[derive(Debug)]
-struct SystemFile {
+pub(super) struct SystemFile {
     #[cfg(target_os = "linux")]
     file: File,
     /// redb's own backend reads and writes at an offset on every platform.
     backend: FileBackend,
+}
+
+impl SystemFile {
+    pub(super) fn new(file: File) -> io::Result<Self> {
+        Ok(Self {
+            #[cfg(target_os = "linux")]
+            file: file.try_clone()?,
+            backend: FileBackend::new(file),
+        })
+    }
 }
 
 impl DiskFile for SystemFile {
