@@ -10,3 +10,4 @@ mod process;
 pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod stop;
+pub(crate) mod whereabouts;

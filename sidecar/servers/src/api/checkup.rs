@@ -33,6 +33,15 @@ pub struct CheckupAnswer {
     /// Whether its disk is full, or its store of jobs cannot be opened for any reason.
     #[serde(default)]
     pub job_store_failing: bool,
+    /// Whether its store of jobs fails because the disk is full. Nodes of release 0.4 omit it.
+    #[serde(default)]
+    pub job_disk_full: bool,
+    /// Why its store of jobs cannot be used, unless the cause is a full disk. Nodes of release 0.4 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_store_problem: Option<String>,
+    /// Why its data directory may be that of another node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_dir_warning: Option<String>,
     /// The size of a UDP socket's receive buffer that its system grants, if that is known.
     pub socket_buffer_bytes: Option<usize>,
     /// One entry for each link. Results that need an answer are null if the peer is too old or too busy.
@@ -40,6 +49,9 @@ pub struct CheckupAnswer {
     /// Whether it reaches its seeds and lost peers.
     #[serde(default)]
     pub reachability: Reachability,
+    /// Whether it has joined a cluster, but has no peer and knows no address at which to look for one.
+    #[serde(default)]
+    pub lacks_seeds: bool,
     /// Its unfinished jobs that have no second copy on a reachable node. 0 if it was always alone.
     #[serde(default)]
     pub jobs_lacking_copies: u64,
@@ -114,6 +126,9 @@ pub struct AuthorityAnswer {
     pub not_after_unix: u64,
     /// Whether it is an intermediate. Nodes refuse an expired intermediate, but ignore the dates of a root.
     pub intermediate: bool,
+    /// Whether it is replacing another authority, which the node still trusts.
+    #[serde(default)]
+    pub rotating: bool,
 }
 
 /// The results for one peer. The fields are those of [`PeerCheckup`].
@@ -137,6 +152,7 @@ impl CheckupAnswer {
     /// Tests this node. Only its sidecar knows `renewal` and `authority`, so both are `None`.
     pub async fn of(node: &Node) -> Self {
         let (checkup, reachability) = tokio::join!(node.check_up(), node.reachability());
+        let jobs = node.job_stats();
         let certificate = node.certificate().zip(node.revocations());
         let peers = |checkup: &Checkup| checkup.peers.iter().map(Into::into).collect();
         Self {
@@ -148,8 +164,11 @@ impl CheckupAnswer {
                 revoked: revocations.is_revoked(node.name(), validity.not_before()),
             }),
             now_unix: SystemNet.unix_time().as_secs(),
-            job_store_damaged: node.job_stats().is_store_damaged,
-            job_store_failing: node.job_stats().is_store_failing,
+            job_store_damaged: jobs.is_store_damaged,
+            job_store_failing: jobs.is_store_failing,
+            job_disk_full: jobs.is_store_failing && jobs.store_problem.is_none(),
+            job_store_problem: jobs.store_problem,
+            data_dir_warning: node.data_dir_warning().map(str::to_owned),
             udp_off: checkup.as_ref().is_some_and(|checkup| checkup.is_udp_off),
             listens_on_tcp: checkup
                 .as_ref()
@@ -161,6 +180,7 @@ impl CheckupAnswer {
             jobs_lacking_copies: jobs_lacking_copies(node),
             reached_limits: LimitAnswer::all(node),
             reachability,
+            lacks_seeds: false,
             renewal: None,
             authority: None,
             last_pause: node.stats().membership.last_pause.map(|pause| PauseAnswer {

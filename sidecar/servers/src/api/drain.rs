@@ -120,8 +120,9 @@ impl DrainJobs {
         };
         Some(match self.on_disk {
             true => format!(
-                "no other node has taken {jobs}; nothing is lost if you keep the data directory and \
-                 start this node again. To remove the node, drain it while another one is up and has room"
+                "no other node has taken {jobs}; nothing is lost, because the disk keeps jobs and mail in \
+                 the data directory until you start this node again. To stop a node in the background, use \
+                 `tidings stop`. To remove a node, drain it while another one is up and has room"
             ),
             false => format!(
                 "no other node has taken {jobs}, and this node has no data directory; submit the lost \

@@ -161,14 +161,14 @@ fn ready_answer(state: &HttpState) -> Readiness {
     let jobs = state.node.job_stats();
     let warning = if jobs.is_store_damaged {
         Some("the store of jobs is damaged; run `tidings job repair`")
+    } else if jobs.store_problem.is_some() {
+        Some("the store of jobs cannot be opened; `tidings doctor` says why")
     } else {
-        jobs.is_store_failing
-            .then_some("the disk is full, or the store of jobs cannot be opened")
+        jobs.is_store_failing.then_some("the disk is full")
     };
-    Readiness {
-        ready: ReadyAnswer::of(&state.node),
-        warning,
-    }
+    let mut ready = ReadyAnswer::of(&state.node);
+    ready.alone |= state.certificate.lacks_seeds(&state.node);
+    Readiness { ready, warning }
 }
 
 /// Why clients should use another node, if they should.

@@ -63,6 +63,11 @@ impl HttpArgs {
         }
     }
 
+    /// Whether the user has named no HTTP address.
+    pub(crate) fn is_default(&self) -> bool {
+        self.http.is_none()
+    }
+
     /// Settles on one node, for the commands about the node of this machine.
     pub(crate) async fn one_node(&self) -> anyhow::Result<Self> {
         let nodes = match self.http.is_none() && Selected::read_local()?.is_none() {

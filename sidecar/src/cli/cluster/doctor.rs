@@ -1,6 +1,7 @@
 mod finding;
 mod findings;
 mod reachability;
+mod storage;
 
 use anyhow::ensure;
 use clap::Args;
@@ -8,6 +9,8 @@ use reqwest::Method;
 use tidings_servers::api::CheckupAnswer;
 
 use crate::cli::client::http::HttpArgs;
+use crate::cli::local::node::LocalArgs;
+use crate::cli::output;
 use finding::{Finding, Severity};
 use findings::findings;
 
@@ -22,11 +25,24 @@ pub(crate) struct DoctorArgs {
 }
 
 pub(crate) async fn doctor(args: &DoctorArgs) -> anyhow::Result<()> {
-    let http = args.http.one_node().await?;
-    let answer = http
-        .one::<CheckupAnswer>(Method::POST, &["v1", "checkup"], &[], None)
-        .await?;
-    let findings = findings(&answer.value);
+    // The files of this machine say nothing about a node that the user has named.
+    let local = args
+        .http
+        .is_default()
+        .then(|| LocalArgs::default().find().ok())
+        .flatten();
+    let ask = async {
+        let http = args.http.one_node().await?;
+        http.one::<CheckupAnswer>(Method::POST, &["v1", "checkup"], &[], None)
+            .await
+    };
+    let answer = ask.await.inspect_err(|_| {
+        if let Some(obstacle) = local.as_ref().and_then(storage::obstacle) {
+            output::write_stderr(render(&obstacle).trim_end());
+        }
+    })?;
+    let mut findings = findings(&answer.value);
+    findings.extend(local.iter().flat_map(storage::other_directories));
     answer.print(|_| findings.iter().map(render).collect())?;
     let is_problem = |finding: &Finding| finding.severity == Severity::Problem;
     ensure!(!findings.iter().any(is_problem), "the node has a problem");

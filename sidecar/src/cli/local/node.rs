@@ -35,13 +35,13 @@ pub(crate) struct LocalArgs {
 
 /// A node of this machine, which need not be running.
 pub(crate) struct LocalNode {
-    pub(super) place: Place,
+    pub(crate) place: Place,
     pub(crate) background: Background,
     pub(super) client: SocketAddr,
     /// Whether the node has the address that the settings give it.
     pub(super) is_usual: bool,
     /// The user's directory, and the address that has led to it. `None` with `--dir`.
-    state: Option<(StateDir, SocketAddr)>,
+    pub(super) state: Option<(StateDir, SocketAddr)>,
 }
 
 /// A node that accepts clients.
@@ -225,7 +225,7 @@ pub(super) fn settings_file(place: &Place) -> anyhow::Result<Option<PathBuf>> {
         .context("TIDINGS_CONFIG")
 }
 
-fn config_in(place: &Place) -> anyhow::Result<Config> {
+pub(super) fn config_in(place: &Place) -> anyhow::Result<Config> {
     let settings = settings_file(place)?.map(SettingsArgs::of_file);
     Ok(settings.unwrap_or_default().load()?.config)
 }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::node::{CHECK_INTERVAL, LocalArgs, LocalNode, Running};
-use super::private;
 use super::process::Process;
+use super::{private, whereabouts};
 use crate::cli::client::greeting::foreign_node_warning;
 use crate::cli::client::selected::VARIABLE;
 use crate::cli::output;
@@ -65,6 +65,7 @@ pub(crate) async fn start(args: &StartArgs) -> anyhow::Result<()> {
         "the node at {} is not your private one; stop it, or choose another port with --client",
         node.client
     );
+    whereabouts::print(&node, true);
     if running.pid.is_some() {
         node.remember();
     }

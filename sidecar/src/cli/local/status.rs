@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::node::LocalArgs;
-use super::private;
+use super::{private, whereabouts};
 use crate::cli::output;
 
 /// Show the state of the node in the background, and exit with 1 unless it is running
@@ -54,6 +54,7 @@ pub(crate) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     }
     json["state"] = state.into();
     output::write_stdout(if args.json { format!("{json}\n") } else { text })?;
+    whereabouts::print(&node, running.is_some());
     let Some(running) = running else {
         return Ok(ExitCode::FAILURE);
     };

@@ -1,0 +1,191 @@
+//! A data directory belongs to one node of one cluster, and its jobs stay in sight.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use rustix::process::{Signal, geteuid};
+
+use super::certificates::Ca;
+use super::process::{Node, Running, output, path, printed, text, tidings, until};
+use super::start::User;
+
+fn run(data: &str, more: &[&str]) -> Command {
+    let mut command = tidings(&["run", "--data-dir", data]);
+    for flag in ["--listen", "--client", "--http"] {
+        command.args([flag, "127.0.0.1:0"]);
+    }
+    command.args(more);
+    command
+}
+
+#[track_caller]
+fn is_refused(command: Command, parts: &[&str]) {
+    let (code, said) = Running::start(command).end();
+    assert_eq!(code, Some(1), "{said}");
+    has(&said, parts);
+}
+
+#[track_caller]
+fn has(said: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| said.contains(part)), "{said}");
+}
+
+/// Returns both outputs of a command, which may fail.
+fn said(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    text(&output.stdout) + &text(&output.stderr)
+}
+
+fn submit(client: &str) {
+    printed(&["job", "submit", "invoice", "1", "--server", client]);
+}
+
+fn has_the_job(client: &str) {
+    let list = || printed(&["job", "list", "--server", client]);
+    until("the job is listed", || list().contains("invoice"));
+}
+
+fn doctor(node: &Node) -> String {
+    said(&mut tidings(&["doctor", "--http", &node.http]))
+}
+
+#[test]
+fn second_node_is_refused_but_a_restart_waits_for_a_node_that_leaves() {
+    let root = tempfile::tempdir().unwrap();
+    let data = path(&root, "data");
+    let first = Node::of(run(&data, &[]));
+    is_refused(run(&data, &[]), &[&data, "in use by another node (process"]);
+
+    // The client keeps the node from ending its drain.
+    let _client = first.subscriber(&["a"]);
+    first.running.signal(Signal::USR2);
+    let lock = root.path().join("data/lock");
+    until("it leaves", || fs::read(&lock).unwrap().is_empty());
+    first.running.signal(Signal::STOP);
+    let second = Running::start(run(&data, &[]));
+    second.says("waiting for another node");
+    drop(first);
+    second.says("listening");
+}
+
+#[test]
+fn directory_joins_one_cluster_and_refuses_others_also_of_the_same_name() {
+    let user = User::new();
+    let init = |name: &str, cluster: &str| {
+        let dir = path(&user.state, name);
+        let mut init = tidings(&["init", "--no-start", "--node", "n1", "--dir", &dir]);
+        init.args(["--cluster", cluster, "--listen", &user.client]);
+        init.args(["--client", &user.client, "--http", &user.http]);
+        has(&said(&mut init), &["is set up"]);
+        dir + "/tls"
+    };
+    let prod = init("prod", "prod");
+    let namesake = init("namesake", "prod");
+    let test = init("tidings", "test");
+    let data = path(&user.state, "tidings/data");
+    let member = |tls| run(&data, &["--tls-dir", tls]);
+    submit(&Node::of(run(&data, &[])).client);
+    has_the_job(&Node::of(member(&prod)).client);
+    let alone = doctor(&Node::of(run(&data, &[])));
+    has(&alone, &["`prod`, but this node has no certificates"]);
+
+    let record = format!("{data}/cluster.json");
+    is_refused(member(&test), &["`prod`", "`test`", &record]);
+    is_refused(member(&namesake), &["another authority"]);
+    is_refused(run(&data, &["--cluster", "test"]), &["another cluster"]);
+    let mut doctor = user.tidings(&["doctor"]);
+    doctor.env("TIDINGS_SERVER", &user.client);
+    has(&said(&mut doctor), &["cannot start", "another cluster"]);
+
+    fs::remove_file(&record).unwrap();
+    has_the_job(&Node::of(member(&test)).client);
+    fs::write(&record, "{").unwrap();
+    drop(Node::of(member(&test)));
+    is_refused(member(&prod), &["another cluster"]);
+}
+
+#[test]
+fn new_name_or_manual_authority_keeps_the_jobs_and_warns_once() {
+    let (old, new) = (Ca::create(), Ca::create());
+    let start = |ca: &Ca, node| {
+        ca.certify(node, &[]);
+        Node::of(run(&old.at("data"), &["--tls-dir", &ca.at(node)]))
+    };
+    submit(&start(&old, "n1").client);
+    for (name, warning) in [("n1", "another authority"), ("n2", "another name")] {
+        let node = start(&new, name);
+        has(&doctor(&node), &["the data of node `n1`", warning]);
+        has_the_job(&node.client);
+    }
+    assert!(!doctor(&start(&new, "n2")).contains("the data of"));
+}
+
+/// Makes the modes of files apply to a command, also if root runs the test.
+fn unprivileged(command: Command) -> Command {
+    if !geteuid().is_root() {
+        return command;
+    }
+    let mut setpriv = Command::new("setpriv");
+    setpriv.args(["--bounding-set=-all", "--inh-caps=-all"]);
+    setpriv.arg(command.get_program()).args(command.get_args());
+    setpriv
+}
+
+#[test]
+fn store_without_permission_is_named_by_doctor_and_prevents_a_start() {
+    let root = tempfile::tempdir().unwrap();
+    let (data, store) = (path(&root, "data"), path(&root, "data/jobs.redb"));
+    let node = Node::of(unprivileged(run(&data, &[])));
+    fs::write(&store, "").unwrap();
+    fs::set_permissions(&store, Permissions::from_mode(0o000)).unwrap();
+    output(&["job", "submit", "a", "1", "--server", &node.client]);
+    let cause = ["permission denied", &store, "chown -R"];
+    let report = doctor(&node);
+    has(&report, &cause);
+    assert!(!report.contains("full"), "{report}");
+    drop(node);
+    is_refused(unprivileged(run(&data, &[])), &cause);
+}
+
+#[test]
+fn start_status_and_doctor_say_where_the_jobs_are() {
+    let user = User::new();
+    let with = |state_home: &str, command| {
+        let mut command = user.tidings(&[command]);
+        command.env("TIDINGS_SERVER", &user.client);
+        said(command.env("XDG_STATE_HOME", state_home))
+    };
+    let usual = path(&user.state, ".local/state");
+    let other = user.state.path().to_str().unwrap();
+    assert!(!with("", "start").contains("environment"));
+    submit(&user.client);
+    user.stop();
+
+    let surprise = format!("and not {other}/tidings, which the environment names");
+    has(&with(other, "start"), &[&surprise]);
+    user.stop();
+
+    fs::create_dir_all(format!("{other}/tidings/data")).unwrap();
+    let jobs = format!("{usual}/tidings has 1 unfinished job");
+    has(&with(other, "start"), &[&jobs]);
+    user.stop();
+    let remedy = format!("XDG_STATE_HOME='{usual}'");
+    for command in ["status", "start", "status", "doctor"] {
+        has(&with("", command), &[&jobs, &remedy, "environment names"]);
+    }
+    user.stop();
+    assert!(!with(&usual, "start").contains("unfinished"));
+    has_the_job(&user.client);
+}
+
+#[test]
+fn drain_of_a_lone_node_says_that_its_mail_is_kept_and_names_stop() {
+    let user = User::new();
+    user.start();
+    submit(&user.client);
+    let drain = tidings(&["drain", "--wait", "--http", &user.http]);
+    is_refused(drain, &["the disk keeps", "mail", "`tidings stop`"]);
+    user.start();
+    has_the_job(&user.client);
+}
