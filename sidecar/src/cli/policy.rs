@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use tidings::config::{Net, SystemNet};
@@ -21,6 +21,8 @@ use self::source::Source;
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output;
 use crate::cli::setup::place::default_ca_dir;
+use crate::cli::tls::rotate::warn_of_unmoved_nodes;
+use crate::settings::pasted::is_invisible;
 
 /// A command on the policy.
 #[derive(Debug, Subcommand)]
@@ -52,6 +54,10 @@ pub(crate) struct SignArgs {
     /// [default: ca, or if that does not exist, the one that `tidings init` has made]
     #[arg(long, value_name = "DIR")]
     ca_dir: Option<PathBuf>,
+    /// Sign the policy even if it is empty, or removes the last identities. Nodes without identities of
+    /// their own then admit everybody
+    #[arg(long)]
+    allow_empty: bool,
 }
 
 #[derive(Debug, Args)]
@@ -68,6 +74,11 @@ impl PolicyCommand {
         match self {
             Self::Check(args) => {
                 let (policy, _) = args.read()?;
+                if policy.is_empty() {
+                    output::write_stderr(format_args!(
+                        "warning: the policy is empty, so signing it needs --allow-empty"
+                    ));
+                }
                 output::write_stdout(format!("The policy is valid: {}.\n", summary(&policy)))
             }
             Self::Sign(args) => sign(&args),
@@ -84,6 +95,12 @@ impl SourceArgs {
         for warning in access.warnings_with_keys(&source.keys.parse(access)?) {
             output::write_stderr(format_args!("warning: {warning}"));
         }
+        if let Some(char) = text.chars().find(|char| is_invisible(*char)) {
+            output::write_stderr(format_args!(
+                "warning: the policy has the invisible character {}, so a topic or name may not match",
+                char.escape_unicode()
+            ));
+        }
         Ok((source, text))
     }
 }
@@ -91,10 +108,15 @@ impl SourceArgs {
 fn sign(args: &SignArgs) -> anyhow::Result<()> {
     let (policy, text) = args.policy.read()?;
     let ca_dir = args.ca_dir.clone().unwrap_or_else(default_ca_dir);
+    // Locking fails if the directory is missing. Reading it then gives the clearer error.
+    let _lock = files::lock(&ca_dir);
     let authority = files::read_keys(&ca_dir)?;
     let path = ca_dir.join(SignedPolicy::FILE);
     // The version is the time of signing, so a damaged file can be replaced.
     let before = read_signed(&path).ok();
+    if !args.allow_empty {
+        check_is_whole(&args.policy.source, &policy, before.as_ref())?;
+    }
     let signed = authority.sign_policy(before.as_ref(), &text, SystemNet.unix_time())?;
     let has_secret = policy
         .keys
@@ -104,6 +126,7 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
     let mode = if has_secret { PRIVATE } else { PUBLIC };
     let file = (SignedPolicy::FILE, signed.as_bytes(), mode);
     files::write(&ca_dir, &[file], true)?;
+    warn_of_unmoved_nodes(&ca_dir);
     if has_secret {
         // A node that runs from this directory must read the file, also if root has signed it.
         let _ = lchown(&path, Some(fs::metadata(&ca_dir)?.uid()), None);
@@ -123,6 +146,28 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
         "{path} is version {version} of the policy of cluster `{cluster}`: {}.\n{next}\n",
         summary(&policy)
     ))
+}
+
+/// Refuses what a failed export leaves: an empty file, or one that ends before its identities.
+fn check_is_whole(
+    path: &Path,
+    source: &Source,
+    before: Option<&SignedPolicy>,
+) -> anyhow::Result<()> {
+    const RISK: &str =
+        "which may open the cluster to everybody; if you want that, add --allow-empty";
+    let path = path.display();
+    ensure!(
+        !source.is_empty(),
+        "the policy in {path} is empty, so it would remove all identities and rules, {RISK}"
+    );
+    let before = before.and_then(|signed| ShownPolicy::of(signed).ok());
+    let had_identities = before.is_some_and(|before| !before.rules.access.identities.is_empty());
+    ensure!(
+        !had_identities || !source.policy.access.identities.is_empty(),
+        "the policy in {path} would remove all identities of the last one, {RISK}"
+    );
+    Ok(())
 }
 
 async fn show(args: &ShowArgs) -> anyhow::Result<()> {

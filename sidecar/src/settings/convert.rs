@@ -6,6 +6,7 @@ use tidings_servers::address::{
 };
 
 use super::known::unknown_key;
+use super::pasted::explained;
 
 /// Converts values as people write them to the types that the settings have. `default`
 /// shows the type. Texts are checked later, by the types of the configuration.
@@ -13,7 +14,7 @@ use super::known::unknown_key;
 /// # Errors
 /// The first setting that is unknown or has a value of another type.
 pub(crate) fn convert(key: &str, value: &Json, default: &Json) -> Result<Json, String> {
-    let wrong = |expected: &str| Err(format!("{key}: {value} is not {expected}"));
+    let wrong = |expected: &str| Err(explained(format!("{key}: {value} is not {expected}")));
     if let Some(rules) = address_rules(key) {
         return convert_address(key, value, default, &rules);
     }
@@ -219,9 +220,9 @@ fn truth(value: &Json) -> Option<Json> {
 }
 
 /// Reads a whole number of bytes, or a number with a unit, such as `"2GiB"` or `"1.5 MB"`.
-pub(super) fn size(value: &Json) -> Option<u64> {
+fn size(value: &Json) -> Option<u64> {
     whole_number(value).or_else(|| {
-        let text = unquoted(value.as_str()?);
+        let text = unquoted(value.as_str()?).replace(char::is_whitespace, " ");
         let size: ByteSize = text.parse().ok()?;
         text.ends_with(char::is_alphabetic).then(|| size.as_u64())
     })

@@ -6,9 +6,10 @@ use serde_json::{Value as Json, json};
 use tidings_servers::auth::{Identities, IdentitiesConfig, TokenKeysConfig};
 use toml::de::DeTable;
 
-use super::convert::size;
+use super::convert::convert as convert_value;
 use super::known::WITHOUT_DEFAULT;
 use super::layer::Layer;
+use super::pasted::{explained, is_fence, lookalike, without_fence};
 
 /// Reads a settings file. The identities, roles, rates and token keys in it
 /// are returned apart, because no other source has any.
@@ -26,11 +27,12 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<(Layer, IdentitiesConfig, Toke
     Ok((Layer { source, values }, access, keys))
 }
 
-/// Reads a text in any of the encodings that editors use.
+/// Reads a text in any of the encodings that editors use, also from within a Markdown fence.
 pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
     let source = path.display();
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {source}"))?;
-    decode(&bytes).map_err(|problem| anyhow!("in {source}: {problem}"))
+    let text = decode(&bytes).map_err(|problem| anyhow!("in {source}: {problem}"))?;
+    Ok(without_fence(&text).unwrap_or(text))
 }
 
 /// Reads a file of settings or a policy.
@@ -39,10 +41,10 @@ pub(crate) fn read_toml(path: &Path) -> anyhow::Result<Json> {
     let mut values: Json = toml::from_str(&text).map_err(|error| {
         let start = error.span().map_or(0, |span| span.start);
         let line = 1 + text[..start].matches('\n').count();
-        let hint = hint(text.lines().nth(line - 1).unwrap_or_default());
+        let hint = hint(&text, text.lines().nth(line - 1).unwrap_or_default());
         anyhow!("in {source} line {line}: {}{hint}", error.message())
     })?;
-    expand_short_forms(&mut values);
+    expand_short_forms(&mut values).map_err(|problem| anyhow!("in {source}: {problem}"))?;
     if let Some(mode) = values.pointer_mut("/gateway/unix_mode")
         && let Some(digits) = mode_digits(&text)
     {
@@ -62,7 +64,8 @@ fn mode_digits(text: &str) -> Option<String> {
 /// Returns the identities, roles and rates among the values of a file, if they are valid.
 pub(crate) fn read_identities(path: &Path, values: &Json) -> anyhow::Result<IdentitiesConfig> {
     let access = convert(path, values)?;
-    Identities::new(&access).map_err(|error| anyhow!("in {}: {error}", path.display()))?;
+    Identities::new(&access)
+        .map_err(|error| anyhow!("in {}: {}", path.display(), explained(error.to_string())))?;
     Ok(access)
 }
 
@@ -130,16 +133,16 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-/// Names a frequent cause of an error in this line: a character that word processors and
-/// web pages put in place of a plain blank or quote, or a text without quotes.
-fn hint(line: &str) -> String {
-    let is_lookalike = |char: &char| {
-        let is_blank = char.is_whitespace() && !char.is_ascii();
-        is_blank || matches!(char, '\u{200b}' | '\u{feff}' | '“' | '”' | '‘' | '’' | '„')
-    };
-    if let Some(char) = line.chars().find(is_lookalike) {
-        let code = char.escape_unicode();
-        return format!("; the line has the character {code}, which only looks like a plain one");
+/// Names a frequent cause of an error in this line of a text.
+fn hint(text: &str, line: &str) -> String {
+    if let Some(index) = text.lines().position(is_fence) {
+        let number = index + 1;
+        return format!(
+            "; line {number} is a Markdown fence: save only the text between the fences"
+        );
+    }
+    if let Some(character) = lookalike(line) {
+        return format!("; the line has {character}");
     }
     match line.split_once('=') {
         Some((_, value)) if !value.contains(['"', '\'']) => "; a text needs quotes".to_owned(),
@@ -148,18 +151,20 @@ fn hint(line: &str) -> String {
 }
 
 /// Makes `[identities]` and the like mean a list of one, and reads the sizes in roles.
-fn expand_short_forms(values: &mut Json) {
+fn expand_short_forms(values: &mut Json) -> Result<(), String> {
     for list in ["identities", "rates", "schemas", "token_keys"] {
         if let Some(entry @ Json::Object(_)) = values.get_mut(list) {
             *entry = json!([entry]);
         }
     }
     let roles = values.get_mut("roles").and_then(Json::as_object_mut);
-    for role in roles.into_iter().flat_map(|roles| roles.values_mut()) {
-        if let Some(bytes) = size(&role["payload_bytes_max"]) {
-            role["payload_bytes_max"] = bytes.into();
+    for (name, role) in roles.into_iter().flatten() {
+        if let Some(size) = role.get_mut("payload_bytes_max") {
+            let key = format!("roles.{name}.payload_bytes_max");
+            *size = convert_value(&key, size, &json!(65_536))?;
         }
     }
+    Ok(())
 }
 
 #[cfg(test)]

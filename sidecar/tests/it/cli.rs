@@ -2,6 +2,7 @@
 
 mod certificates;
 mod clients;
+mod data_dir;
 mod first_hour;
 mod joining;
 mod kubernetes;
@@ -10,6 +11,7 @@ mod mcp_share;
 mod process;
 mod reference;
 mod running;
+mod saved_files;
 mod settings;
 mod start;
 mod terminal;

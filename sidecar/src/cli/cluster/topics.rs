@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context;
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use tidings::{Scope, Topic};
@@ -10,6 +9,7 @@ use tidings_servers::api::{DescribeRequest, TopicAnswer};
 
 use crate::cli::client::http::{Answer, HttpArgs};
 use crate::cli::output::{or_dash, table};
+use crate::settings::file::read_text;
 
 /// List the topics that have members, and how many
 #[derive(Debug, Args)]
@@ -128,9 +128,7 @@ async fn describe(args: &DescribeArgs) -> anyhow::Result<()> {
         }
     }
     if let Some(path) = &args.json_schema {
-        let text = std::fs::read_to_string(path);
-        let text = text.with_context(|| format!("cannot read {}", path.display()))?;
-        after.json_schema = Some(text.into());
+        after.json_schema = Some(read_text(path)?.into());
     }
     if after == before {
         return known.print(render_description);

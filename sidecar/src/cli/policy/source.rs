@@ -9,6 +9,7 @@ use tidings::policy::{SchemaRule, SignedPolicy};
 use tidings_servers::auth::{Policy, TokenKeysConfig};
 
 use crate::settings::file;
+use crate::settings::pasted::explained;
 
 /// The keys that a policy has, but a settings file does not.
 #[derive(Default, Deserialize)]
@@ -25,6 +26,13 @@ pub(super) struct Source {
     pub(super) policy: Policy,
     #[serde(flatten)]
     pub(super) keys: TokenKeysConfig,
+}
+
+impl Source {
+    /// Whether it has no rules. It has no token keys then, because they need an identity.
+    pub(super) fn is_empty(&self) -> bool {
+        self.policy == Policy::default()
+    }
 }
 
 /// Returns a policy that every node can apply, and the text to sign.
@@ -58,7 +66,8 @@ pub(super) fn read(path: &Path) -> anyhow::Result<(Source, String)> {
         .chain(&node_roles)
         .find(|role| !access.roles.contains_key(*role))
     {
-        bail!("in {source}: there is no [roles.{role}]");
+        let problem = explained(format!("there is no [roles.{role}]"));
+        bail!("in {source}: {problem}");
     }
     for rule in &schemas {
         let topic = &rule.topic;

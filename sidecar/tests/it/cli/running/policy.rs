@@ -21,7 +21,8 @@ fn identity(name: &str, role: &str) -> String {
 fn sign(ca: &Ca, policy: &str) {
     let source = ca.at("policy.toml");
     fs::write(&source, policy).unwrap();
-    printed(&["policy", "sign", &source, "--ca-dir", &ca.at("ca")]);
+    let dir = ca.at("ca");
+    printed(&["policy", "sign", &source, "--ca-dir", &dir, "--allow-empty"]);
     fs::copy(
         ca.file("ca", "policy.signed"),
         ca.file("n1", "policy.signed"),
