@@ -20,7 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
+use axum::http::header::CONTENT_TYPE;
 use axum::http::{Request, Response, StatusCode};
+use axum::response::IntoResponse;
 use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
 use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, StreamableHttpService};
 use tidings::Node;
@@ -43,6 +45,7 @@ use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
 use crate::common::long_requests::LongRequestSlots;
 use crate::common::publishers::PublisherSessions;
+use crate::mcp_json::{self, Envelope};
 
 /// Answers MCP requests that the HTTP server has accepted.
 ///
@@ -114,6 +117,9 @@ impl Mcp {
             Some(handle) => Some(self.shared.find_attached(&caller, handle, cursor)?),
             None => None,
         };
+        let is_json = header("content-type").is_some_and(|kind| kind.starts_with(JSON));
+        let request =
+            request.map(|body| mcp_json::with_exact_payload(&body).map_or(body, Bytes::from));
         let (body, access) = (request.body().clone(), caller.access.clone());
         let handler = Handler::new(&self.shared, caller, attached);
         let config = StreamableHttpServerConfig::default()
@@ -127,6 +133,21 @@ impl Mcp {
         let sessions: Arc<NeverSessionManager> = Arc::default();
         let service = StreamableHttpService::new(move || Ok(handler.clone()), sessions, config);
         let answer = service.handle(request.map(Body::from)).await;
+        // The SDK refuses a body that it cannot parse in plain text, and takes a request with an
+        // invalid id for a notification.
+        let is_unreadable = match answer.status() {
+            StatusCode::UNSUPPORTED_MEDIA_TYPE => is_json,
+            StatusCode::ACCEPTED => Envelope::read(&body)
+                .request_id()
+                .is_some_and(|id| id.get() != "null"),
+            _ => false,
+        };
+        if is_unreadable {
+            let refusal = mcp_json::refusal(&body);
+            return Some(
+                (StatusCode::BAD_REQUEST, [(CONTENT_TYPE, JSON)], refusal).into_response(),
+            );
+        }
         if answer.status() == StatusCode::ACCEPTED {
             // The SDK ignores notifications, such as the cancellation of a call.
             self.shared.pending_receives.cancel(&body, &access);
@@ -141,6 +162,7 @@ pub(crate) fn body_bytes_max(node: &Node) -> usize {
     2 * node.config().limits.payload_bytes_max.get() + ENVELOPE_BYTES
 }
 
+const JSON: &str = "application/json";
 /// How long a leaving node waits until its clients have taken the last answers.
 const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
 /// Room for topics, headers and the fields of the protocol.

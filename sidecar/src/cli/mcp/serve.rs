@@ -1,6 +1,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -8,9 +9,11 @@ use clap::Args;
 use futures::future::{AbortHandle, LocalBoxFuture, abortable, join_all, ready};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidings::Pattern;
 use tidings_servers::api::{AttachRequest, McpAgentName, SessionAttachRequest};
+use tidings_servers::mcp_json;
 use tokio::io::Stdin;
 use tokio::time::timeout;
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
@@ -56,6 +59,13 @@ struct Bridge {
     calls: RefCell<HashMap<String, AbortHandle>>,
 }
 
+/// A message of the host, or a batch of them.
+struct Line {
+    /// An error is the response to a message that cannot be read.
+    messages: Vec<Result<Value, String>>,
+    is_batch: bool,
+}
+
 type Lines = FramedRead<Stdin, AnyDelimiterCodec>;
 
 pub(crate) async fn serve(args: ServeArgs) -> anyhow::Result<()> {
@@ -64,8 +74,11 @@ pub(crate) async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let mut first = None;
     let name = match args.name {
         Some(name) => name,
-        None => match next_message(&mut lines).await? {
-            Some(message) => name::default(host_of(first.insert(message)).unwrap_or("mcp")),
+        None => match next_line(&mut lines).await? {
+            Some(line) => {
+                let mut messages = first.insert(line).messages.iter().flatten();
+                name::default(messages.find_map(host_of).unwrap_or("mcp"))
+            }
             None => return Ok(()),
         },
     };
@@ -102,14 +115,14 @@ pub(crate) async fn serve(args: ServeArgs) -> anyhow::Result<()> {
 
 impl Bridge {
     /// Answers the host until it closes its end.
-    async fn answer_all(&self, first: Option<Value>, mut lines: Lines) -> anyhow::Result<()> {
+    async fn answer_all(&self, first: Option<Line>, mut lines: Lines) -> anyhow::Result<()> {
         let mut answers: FuturesUnordered<_> =
             first.into_iter().map(|line| self.take_line(line)).collect();
         loop {
             tokio::select! {
                 // A cancellation comes first, so that a cancelled `receive` keeps its cursor.
                 biased;
-                line = next_message(&mut lines) => match line? {
+                line = next_line(&mut lines) => match line? {
                     Some(line) => answers.push(self.take_line(line)),
                     None => break,
                 },
@@ -122,12 +135,10 @@ impl Bridge {
     }
 
     /// Takes a message, or a batch of them. The result sends the answer, if one is due.
-    fn take_line(&self, line: Value) -> impl Future<Output = anyhow::Result<()>> {
-        let is_batch = line.is_array();
-        let messages = match line {
-            Value::Array(messages) => messages,
-            message => vec![message],
-        };
+    fn take_line(
+        &self,
+        Line { messages, is_batch }: Line,
+    ) -> impl Future<Output = anyhow::Result<()>> {
         let calls = join_all(
             messages
                 .into_iter()
@@ -137,7 +148,7 @@ impl Bridge {
             let responses: Vec<_> = calls.await.into_iter().flatten().collect();
             match responses.first() {
                 None => Ok(()),
-                Some(_) if is_batch => send(&responses.into()),
+                Some(_) if is_batch => send(&format!("[{}]", responses.join(","))),
                 Some(response) => send(response),
             }
         }
@@ -145,18 +156,17 @@ impl Bridge {
 
     /// Acts on a notification, or returns the call for a request, which has no response if it is
     /// cancelled. With [`CALLS_MAX`] calls under way, it refuses more.
-    fn take(&self, message: Value) -> Option<LocalBoxFuture<'_, Option<Value>>> {
-        self.waker.observe(&message, host_of(&message));
+    fn take(&self, message: Result<Value, String>) -> Option<LocalBoxFuture<'_, Option<String>>> {
         let refuse = |response| Some(ready(Some(response)).boxed_local());
+        let message = match message {
+            Ok(message) => message,
+            Err(refusal) => return refuse(refusal),
+        };
+        self.waker.observe(&message, host_of(&message));
         let mut calls = self.calls.borrow_mut();
         match (message.get("id"), message["method"].as_str()) {
-            _ if !message.is_object() => refuse(failure(
-                &Value::Null,
-                INVALID_REQUEST,
-                "a message must be a JSON object",
-            )),
             (Some(id), Some(_)) if calls.len() >= CALLS_MAX => {
-                refuse(failure(id, INTERNAL_ERROR, "too many calls are under way"))
+                refuse(failure(id, INTERNAL_ERROR, "too many calls are under way").to_string())
             }
             (Some(id), Some(_)) => {
                 let id = id.to_string();
@@ -165,7 +175,7 @@ impl Bridge {
                 Some(Box::pin(async move {
                     let response = call.await.ok()?;
                     self.calls.borrow_mut().remove(&id);
-                    Some(response)
+                    Some(response.to_string())
                 }))
             }
             (None, Some("notifications/cancelled")) => {
@@ -214,22 +224,37 @@ impl Bridge {
 }
 
 /// Returns the host's next message or batch, or `None` once the host has gone. Refuses other lines.
-async fn next_message(lines: &mut Lines) -> anyhow::Result<Option<Value>> {
+async fn next_line(lines: &mut Lines) -> anyhow::Result<Option<Line>> {
     while let Some(line) = lines.next().await {
         let line = line.context("cannot read standard input")?;
-        let (code, problem) = match serde_json::from_slice(&line) {
-            Ok(message @ Value::Object(_)) => return Ok(Some(message)),
-            Ok(Value::Array(batch)) if !batch.is_empty() => return Ok(Some(batch.into())),
-            Err(_) if line.trim_ascii().is_empty() => continue,
-            Ok(_) => (
-                INVALID_REQUEST,
-                "a line must be a JSON object, or a list of them".to_owned(),
-            ),
-            Err(error) => (PARSE_ERROR, format!("the line is not JSON: {error}")),
+        let batch: Vec<&RawValue> = serde_json::from_slice(&line).unwrap_or_default();
+        let is_batch = !batch.is_empty();
+        let messages = match is_batch {
+            true => batch
+                .iter()
+                .map(|raw| parse(raw.get().as_bytes()))
+                .collect(),
+            false if line.trim_ascii().is_empty() => continue,
+            false => vec![parse(&line)],
         };
-        send(&failure(&Value::Null, code, &problem))?;
+        match &messages[..] {
+            [Err(refusal)] if !is_batch => send(refusal)?,
+            _ => return Ok(Some(Line { messages, is_batch })),
+        }
     }
     Ok(None)
+}
+
+/// Returns a message, or the response that refuses it.
+fn parse(text: &[u8]) -> Result<Value, String> {
+    let exact = mcp_json::with_exact_payload(text);
+    let text = exact.as_deref().unwrap_or(text);
+    let message: Value = serde_json::from_slice(text).unwrap_or_default();
+    let is_response = message.get("result").or(message.get("error")).is_some();
+    match is_response || (message["method"].is_string() && !mcp_json::is_rounded(&message["id"])) {
+        true => Ok(message),
+        false => Err(mcp_json::refusal(text)),
+    }
 }
 
 /// Returns the name of the host, if the message has it.
@@ -243,12 +268,10 @@ fn failure(id: &Value, code: i32, message: &str) -> Value {
     json!({ "jsonrpc": "2.0", "id": id, "error": { "code": code, "message": message } })
 }
 
-fn send(message: &Value) -> anyhow::Result<()> {
+fn send(message: &impl Display) -> anyhow::Result<()> {
     output::write_stdout(format!("{message}\n"))
 }
 
-const PARSE_ERROR: i32 = -32700;
-const INVALID_REQUEST: i32 = -32600;
 const METHOD_NOT_FOUND: i32 = -32601;
 const INTERNAL_ERROR: i32 = -32603;
 const CALLS_MAX: usize = 64;

@@ -1,6 +1,7 @@
 //! `tidings mcp serve`, with the official Rust SDK as its host.
 
 mod sessions;
+mod unreadable;
 
 use std::io::{BufRead, Write};
 use std::process::{Command, Stdio};

@@ -8,11 +8,13 @@ use axum::http::request::Parts;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, StreamExt};
-use serde_json::{Value, json};
+use serde_json::json;
+use serde_json::value::RawValue;
 
 use crate::common::caller::Caller;
 use crate::http::error::Error;
 use crate::mcp::Mcp;
+use crate::mcp_json::Envelope;
 
 /// Whether the request is a batch of the one revision that has them. Its clients need not name it.
 pub(super) fn is_batch(head: &Parts, body: &[u8]) -> bool {
@@ -28,7 +30,7 @@ pub(super) async fn answer(
     mut head: Parts,
     body: &[u8],
 ) -> Result<Response, Error> {
-    let messages: Vec<Value> = serde_json::from_slice(body).unwrap_or_default();
+    let messages: Vec<Box<RawValue>> = serde_json::from_slice(body).unwrap_or_default();
     if !(1..=MESSAGES_MAX).contains(&messages.len()) {
         return Err(Error::bad_request(format!(
             "a batch must be a JSON list of 1 to {MESSAGES_MAX} messages"
@@ -49,7 +51,12 @@ pub(super) async fn answer(
 }
 
 /// Returns the response to a message, without notifications of progress. A notification has none.
-async fn answer_one(mcp: Mcp, caller: Caller, head: Parts, message: Value) -> Option<Value> {
+async fn answer_one(
+    mcp: Mcp,
+    caller: Caller,
+    head: Parts,
+    message: Box<RawValue>,
+) -> Option<Box<RawValue>> {
     let request = Request::from_parts(head, Bytes::from(message.to_string()));
     let body = match mcp.answer(caller, request).await {
         Some(answer) if answer.status() == StatusCode::ACCEPTED => return None,
@@ -63,7 +70,10 @@ async fn answer_one(mcp: Mcp, caller: Caller, head: Parts, message: Value) -> Op
     let parse = |line: &str| serde_json::from_str(line.trim_start_matches("data:")).ok();
     text.lines().rev().find_map(parse).or_else(|| {
         let error = json!({ "code": INVALID_REQUEST, "message": text });
-        Some(json!({ "jsonrpc": "2.0", "id": message["id"], "error": error }))
+        let id = Envelope::read(message.get().as_bytes())
+            .id
+            .unwrap_or(RawValue::NULL);
+        RawValue::from_string(format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{error}}}"#)).ok()
     })
 }
 
