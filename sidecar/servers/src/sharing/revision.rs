@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::rpc::Rpc;
+use super::rpc::{Fields, INVALID_PARAMS, Rpc};
 
 pub const LISTEN: &str = "subscriptions/listen";
 pub const DISCOVER: &str = "server/discover";
@@ -11,9 +11,22 @@ pub const UPDATED: &str = "notifications/resources/updated";
 pub const FILTER: &[&str] = &["params", "notifications"];
 pub const SUBSCRIPTION: &str = "io.modelcontextprotocol/subscriptionId";
 pub const CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilities";
-const VERSION: &str = "io.modelcontextprotocol/protocolVersion";
+pub const VERSION: &str = "io.modelcontextprotocol/protocolVersion";
+pub const CLIENT_INFO: &str = "io.modelcontextprotocol/clientInfo";
+pub const SERVER_INFO: &str = "io.modelcontextprotocol/serverInfo";
+pub const URIS: &str = "resourceSubscriptions";
+/// The first revision without `initialize`.
+pub const STATELESS: &str = "2026-07-28";
 /// The last revision that has `initialize`.
 pub const LAST_WITH_HANDSHAKE: &str = "2025-11-25";
+const WITH_HANDSHAKE: [&str; 5] = [
+    "2024-10-07",
+    "2024-11-05",
+    "2025-03-26",
+    "2025-06-18",
+    LAST_WITH_HANDSHAKE,
+];
+const UNSUPPORTED_VERSION: i32 = -32022;
 /// The capabilities that have a list which can change.
 pub const LISTS: [&str; 3] = ["tools", "prompts", "resources"];
 
@@ -22,49 +35,64 @@ pub fn is_stateless(request: &Rpc) -> bool {
     request.raw(&["params", "_meta", VERSION]).is_some()
 }
 
-/// Removes the fields that a server refuses after a handshake.
-pub fn downgrade(request: Rpc) -> Rpc {
-    let keys = [VERSION, CAPABILITIES, "io.modelcontextprotocol/clientInfo"];
-    keys.iter().fold(request, |request, key| {
-        request.without(&["params", "_meta", key])
-    })
+/// Returns the error for a stateless request that lacks a required field or names another revision.
+pub fn refusal(request: &Rpc, supported: &[impl AsRef<str>]) -> Option<Rpc> {
+    let id = request.request_id().filter(|_| !request.is("initialize"))?;
+    let needs_fields = request.is(DISCOVER) || request.is(LISTEN);
+    if !needs_fields && !request.may_have(&[VERSION]) && !request.may_have(&[CAPABILITIES]) {
+        return None;
+    }
+    let meta = Fields::parse(request.raw(&["params", "_meta"]).unwrap_or("{}"));
+    let has_field = meta.raw(VERSION).or(meta.raw(CAPABILITIES)).is_some();
+    let supported: Vec<_> = supported.iter().map(AsRef::as_ref).collect();
+    match meta.get(VERSION).as_str() {
+        None if !has_field && !needs_fields => None,
+        None => Some(missing(id, VERSION)),
+        Some(requested) if !supported.contains(&requested) => {
+            let error = Rpc::error(id, UNSUPPORTED_VERSION, "unsupported protocol version");
+            Some(error.with(
+                &["error", "data"],
+                json!({ "supported": supported, "requested": requested }),
+            ))
+        }
+        Some(_) => (!meta.text(CAPABILITIES).starts_with('{')).then(|| missing(id, CAPABILITIES)),
+    }
+}
+
+/// Returns the error for a request that lacks this field of `_meta`.
+pub fn missing(id: &Value, key: &str) -> Rpc {
+    Rpc::error(
+        id,
+        INVALID_PARAMS,
+        &format!("`_meta` lacks a valid `{key}`"),
+    )
 }
 
 /// Adds the fields that the result of a stateless request must have.
-pub fn upgrade(mut response: Rpc, method: &str) -> Rpc {
-    if method.ends_with("/list") || [DISCOVER, "resources/read"].contains(&method) {
-        response = response
-            .with(&["result", "ttlMs"], 0)
-            .with(&["result", "cacheScope"], "private");
-    }
-    response.with(&["result", "resultType"], "complete")
+pub fn upgrade(response: Rpc, method: &str) -> Rpc {
+    response.change_result(|result| {
+        if method.ends_with("/list") || [DISCOVER, "resources/read"].contains(&method) {
+            result.set("ttlMs", 0);
+            result.set("cacheScope", "private");
+        }
+        result.set("resultType", "complete");
+    })
 }
 
-/// Names the server of the handshake in a result, as a stateless server does.
-pub fn sign(mut response: Rpc, handshake: &Rpc) -> Rpc {
-    if response.raw(&["result", "_meta"]).is_none() {
-        response = response.with(&["result", "_meta"], json!({}));
-    }
-    let path = &["result", "_meta", "io.modelcontextprotocol/serverInfo"];
-    response.with(path, handshake.get(&["result", "serverInfo"]))
-}
-
-/// Turns a response to `initialize` into one to `server/discover`.
-pub fn discovery(handshake: &Rpc) -> Rpc {
-    sign(upgrade(handshake.clone(), DISCOVER), handshake)
-        .without(&["result", "protocolVersion"])
-        .without(&["result", "serverInfo"])
-        .with(&["result", "supportedVersions"], ["2026-07-28"])
-}
-
-/// Returns the older one of the host's revision and the server's.
+/// Returns the host's revision if it exists and is not newer than the server's, or else the server's.
 pub fn negotiate(initialize: &Rpc, of_server: &str) -> String {
     let of_host = initialize.get(&["params", "protocolVersion"]);
-    of_host
-        .as_str()
-        .unwrap_or(of_server)
-        .min(of_server)
-        .to_owned()
+    let known = WITH_HANDSHAKE.into_iter().find(|known| of_host == *known);
+    known.unwrap_or(of_server).min(of_server).to_owned()
+}
+
+/// Returns the list whose change a notification reports.
+pub fn changed_list(notification: &Rpc) -> Option<&str> {
+    let method = notification.method.as_deref()?;
+    let list = method
+        .strip_prefix("notifications/")?
+        .strip_suffix("/list_changed")?;
+    LISTS.contains(&list).then_some(list)
 }
 
 pub fn list_changed(list: &str) -> Rpc {
@@ -91,10 +119,7 @@ impl Listen {
                 &capabilities[list]["listChanged"],
             )
         });
-        let uris = (
-            "resourceSubscriptions".to_owned(),
-            &capabilities["resources"]["subscribe"],
-        );
+        let uris = (URIS.to_owned(), &capabilities["resources"]["subscribe"]);
         let offered = lists
             .into_iter()
             .chain([uris])
@@ -119,10 +144,7 @@ impl Listen {
     }
 
     pub fn uris(&self) -> impl Iterator<Item = &Value> {
-        self.filter["resourceSubscriptions"]
-            .as_array()
-            .into_iter()
-            .flatten()
+        self.filter[URIS].as_array().into_iter().flatten()
     }
 
     /// Marks a notification as one of this subscription.

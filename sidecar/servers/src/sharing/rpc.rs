@@ -1,10 +1,14 @@
 //! A JSON-RPC message that stays text, so that a large result is cheap and its numbers keep all digits.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use memchr::memchr_iter;
+use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
+
+use crate::mcp_json;
 
 /// A request has an id and a method, a response only an id, and a notification only a method.
 #[derive(Debug, Clone)]
@@ -16,6 +20,10 @@ pub struct Rpc {
 
 /// A [path](Rpc::get) is a list of keys into these.
 type Object<'a> = BTreeMap<String, &'a RawValue>;
+
+/// An object whose values stay text, for several changes in one pass over a message.
+#[derive(Debug, Default, Serialize)]
+pub struct Fields<'a>(BTreeMap<String, Cow<'a, RawValue>>);
 
 impl Rpc {
     /// Returns the text as the error if it is not JSON-RPC.
@@ -57,6 +65,17 @@ impl Rpc {
         Self::new(json!({ "id": id, "error": { "code": code, "message": message } }))
     }
 
+    /// Answers a text that is not a valid request, with its id if it has one.
+    pub fn refusal(text: &str) -> Self {
+        let mut refusal = Self {
+            text: mcp_json::refusal(text.as_bytes()),
+            id: None,
+            method: None,
+        };
+        refusal.id = Some(refusal.get(&["id"]));
+        refusal
+    }
+
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -72,6 +91,9 @@ impl Rpc {
 
     /// Returns the text of the value below these keys.
     pub fn raw(&self, path: &[&str]) -> Option<&str> {
+        if !self.may_have(path) {
+            return None;
+        }
         let mut keys = path.iter();
         keys.try_fold(self.text(), |text, key| {
             Some(object(text)?.remove(*key)?.get())
@@ -89,7 +111,49 @@ impl Rpc {
     }
 
     pub fn without(self, path: &[&str]) -> Self {
-        self.edited(path, None)
+        match self.may_have(path) {
+            true => self.edited(path, None),
+            false => self,
+        }
+    }
+
+    /// Rules out most missing fields without parsing. A key may also be spelt with escapes.
+    pub(super) fn may_have(&self, path: &[&str]) -> bool {
+        let text = self.text.as_bytes();
+        let hides_letter = |index: usize| matches!(text.get(index + 1), Some(b'u' | b'/'));
+        path.last().is_none_or(|key| self.text.contains(key))
+            || memchr_iter(b'\\', text).any(hides_letter)
+    }
+
+    /// Sets a field of `params._meta`, and creates those objects if necessary.
+    pub fn with_meta(self, key: &str, value: impl Serialize) -> Self {
+        self.change_meta(|meta| meta.set(key, value))
+    }
+
+    /// Changes `params._meta`, unless `params` is a list, which has no place for it.
+    pub fn change_meta(self, change: impl FnOnce(&mut Fields<'_>)) -> Self {
+        self.change(|message| {
+            if !message.text("params").starts_with('[') {
+                message.change("params", |params| params.change("_meta", change));
+            }
+        })
+    }
+
+    /// Changes the result, if there is one.
+    pub fn change_result(self, change: impl FnOnce(&mut Fields<'_>)) -> Self {
+        self.change(|message| {
+            if message.text("result").starts_with('{') {
+                message.change("result", change);
+            }
+        })
+    }
+
+    /// Changes the fields of the message, other than its id and its method.
+    pub fn change(mut self, change: impl FnOnce(&mut Fields<'_>)) -> Self {
+        let mut fields = Fields::parse(&self.text);
+        change(&mut fields);
+        self.text = serde_json::to_string(&fields).expect("the fields are JSON");
+        self
     }
 
     pub fn with_id(mut self, id: impl Into<Value>) -> Self {
@@ -103,6 +167,54 @@ impl Rpc {
             self.text = Box::<str>::from(edited).into();
         }
         self
+    }
+}
+
+impl<'a> Fields<'a> {
+    /// Anything but an object has no fields.
+    pub fn parse(text: &'a str) -> Self {
+        let fields = object(text).into_iter().flatten();
+        Self(fields.map(|(key, raw)| (key, Cow::Borrowed(raw))).collect())
+    }
+
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &String> {
+        self.0.keys()
+    }
+
+    pub fn raw(&self, key: &str) -> Option<&RawValue> {
+        self.0.get(key).map(Cow::as_ref)
+    }
+
+    /// Returns the text of a field, which is empty if the field is missing.
+    pub fn text(&self, key: &str) -> &str {
+        self.raw(key).map_or("", RawValue::get)
+    }
+
+    /// Returns a field as [`Rpc::get`] does.
+    pub fn get(&self, key: &str) -> Value {
+        small(self.text(key)).unwrap_or_default()
+    }
+
+    pub fn set(&mut self, key: &str, value: impl Serialize) {
+        if let Ok(raw) = to_raw_value(&value) {
+            self.0.insert(key.to_owned(), Cow::Owned(raw));
+        }
+    }
+
+    pub fn remove(&mut self, key: &str) -> Option<Cow<'a, RawValue>> {
+        self.0.remove(key)
+    }
+
+    pub fn retain(&mut self, keeps: impl Fn(&str) -> bool) {
+        self.0.retain(|key, _| keeps(key));
+    }
+
+    /// Changes the object in a field. A field that is missing or not an object starts empty.
+    pub fn change(&mut self, key: &str, change: impl FnOnce(&mut Fields<'_>)) {
+        let old = self.remove(key);
+        let mut inner = Fields::parse(old.as_deref().map_or("{}", RawValue::get));
+        change(&mut inner);
+        self.set(key, inner);
     }
 }
 
@@ -122,7 +234,23 @@ fn edit(text: &str, path: &[&str], value: Option<&RawValue>) -> Option<Box<RawVa
 }
 
 fn object(text: &str) -> Option<Object<'_>> {
-    serde_json::from_str(text).ok()
+    serde_json::from_str(text).ok().or_else(|| {
+        // Some servers accept half a surrogate pair in a key, so it must not hide the other fields.
+        let valid: &RawValue = serde_json::from_str(text).ok()?;
+        let fields: BTreeMap<LossyKey, &RawValue> = serde_json::from_str(valid.get()).ok()?;
+        Some(fields.into_iter().map(|(key, raw)| (key.0, raw)).collect())
+    })
+}
+
+/// A key that becomes U+FFFD if it is not valid Unicode.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(from = "Box<RawValue>")]
+struct LossyKey(String);
+
+impl From<Box<RawValue>> for LossyKey {
+    fn from(raw: Box<RawValue>) -> Self {
+        Self(serde_json::from_str(raw.get()).unwrap_or_else(|_| char::REPLACEMENT_CHARACTER.into()))
+    }
 }
 
 fn small(text: &str) -> Option<Value> {
@@ -137,6 +265,7 @@ pub const TOO_MANY: &str = "the session has too many open requests or subscripti
 
 pub const PARSE_ERROR: i32 = -32700;
 pub const METHOD_NOT_FOUND: i32 = -32601;
+pub const INVALID_PARAMS: i32 = -32602;
 pub const INTERNAL_ERROR: i32 = -32603;
 
 pub const CANCELLED: &str = "notifications/cancelled";

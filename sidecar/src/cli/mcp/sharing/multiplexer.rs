@@ -1,418 +1,349 @@
 //! Lets many sessions use one server, which sees a single client.
 //!
-//! A server keeps to the revision of its first request. So the multiplexer makes the handshake
-//! itself, and translates for stateless hosts. If the server refuses the handshake, their requests
-//! pass as they are. Messages that match no request or subscription are dropped.
+//! The [`opening`] settles the server's revision, and hosts of the other kind get a [`translation`].
+//! The server knows each request by a number that belongs to one session. Messages that match no
+//! request or subscription are dropped, and the multiplexer never guesses whom they concern.
 
-use std::collections::{BTreeMap, HashSet};
+mod calls;
+mod input_rounds;
+mod listens;
+mod opening;
+mod outbox;
+mod subscriptions;
+#[cfg(test)]
+mod tests;
+mod translation;
+
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-
-use super::revision::{
-    self, CAPABILITIES, DISCOVER, FILTER, LAST_WITH_HANDSHAKE, LISTEN, LISTS, Listen, SUBSCRIPTION,
-    UPDATED,
+use tidings_servers::mcp_json;
+use tidings_servers::sharing::revision::{
+    self, CAPABILITIES, DISCOVER, FILTER, LISTEN, Listen, SUBSCRIPTION, URIS, VERSION,
 };
-use super::rpc::{
-    CANCELLED, CANCELLED_ID, INTERNAL_ERROR, METHOD_NOT_FOUND, REQUESTS_MAX, Rpc, TOO_MANY, URI,
+use tidings_servers::sharing::rpc::{
+    CANCELLED, CANCELLED_ID, INTERNAL_ERROR, INVALID_PARAMS, METHOD_NOT_FOUND, REQUESTS_MAX, Rpc,
+    TOO_MANY, URI,
 };
+use tokio::time::Instant;
 
-/// The owner empties `to_server` and `to_callers` after each input.
+use calls::Calls;
+use listens::Listens;
+use opening::{Opening, Server};
+use outbox::Outbox;
+use subscriptions::{Request, Subscriptions};
+use translation::{Client, TASKS};
+
 #[derive(Debug, Default)]
 pub(super) struct Multiplexer {
-    pub(super) to_server: Vec<Rpc>,
-    pub(super) to_callers: Vec<(u64, Rpc)>,
-    /// The server's response to `initialize`.
-    handshake: Option<Rpc>,
-    translates: bool,
+    pub(super) outbox: Outbox,
+    opening: Opening,
+    server: Option<Server>,
     sessions: BTreeMap<u64, Session>,
-    last_id: u64,
+    subscriptions: Subscriptions,
 }
 
-/// Has up to [`REQUESTS_MAX`] calls and subscriptions. Further requests are refused.
-#[derive(Debug, Default)]
-struct Session {
-    is_initialized: bool,
-    /// By the number that the server knows as their id and their progress token.
-    calls: BTreeMap<u64, Call>,
-    uris: HashSet<Value>,
-    listens: Vec<Listen>,
-}
-
+/// With [`REQUESTS_MAX`] subscriptions, further ones are refused.
 #[derive(Debug)]
-struct Call {
-    id: Value,
-    method: String,
-    token: Value,
-    is_translated: bool,
+struct Session {
+    phase: Phase,
+    client: Client,
+    calls: Calls,
+    listens: Listens,
+}
+
+#[derive(Debug, PartialEq)]
+enum Phase {
+    New,
+    Stateless,
+    Initializing,
+    Initialized,
 }
 
 impl Multiplexer {
     pub(super) fn new() -> Self {
         let mut multiplexer = Self::default();
-        let client = json!({ "name": "tidings", "version": env!("CARGO_PKG_VERSION") });
-        let params = json!({ "protocolVersion": LAST_WITH_HANDSHAKE, "capabilities": {}, "clientInfo": client });
-        multiplexer.ask("initialize", &params);
+        multiplexer.opening.discover(&mut multiplexer.outbox);
+        multiplexer
+    }
+
+    /// Begins with `initialize`, even if the server may know a later revision.
+    pub(super) fn with_handshake() -> Self {
+        let mut multiplexer = Self::default();
+        multiplexer.opening.initialize(&mut multiplexer.outbox);
         multiplexer
     }
 
     /// Whether it takes the messages of callers yet.
     pub(super) fn is_ready(&self) -> bool {
-        self.handshake.is_some()
+        self.server.is_some()
+    }
+
+    /// Whether it speaks revision 2026-07-28 to the server.
+    pub(super) fn is_stateless(&self) -> bool {
+        self.server
+            .as_ref()
+            .is_some_and(|server| server.is_stateless)
+    }
+
+    /// Whether a failure of the server may be due to `server/discover`, on which some old servers exit.
+    pub(super) fn is_discovering(&self) -> bool {
+        !self.is_ready() && self.opening.has_tried_discovery()
+    }
+
+    /// Whether the server must be started again, for a multiplexer [with a handshake](Self::with_handshake).
+    pub(super) fn needs_handshake(&self) -> bool {
+        self.opening.needs_handshake
+    }
+
+    /// Sends a request that a live server answers. The response reaches no caller.
+    pub(super) fn probe(&mut self) {
+        if self.is_stateless() {
+            self.outbox.ask(DISCOVER, opening::own_params());
+        } else if self.is_ready() {
+            self.outbox.ask("ping", json!({}));
+        }
+    }
+
+    pub(super) fn on_tick(&mut self, now: Instant) {
+        if !self.is_ready() {
+            self.opening.on_tick(now, &mut self.outbox);
+        }
+        for state in self.sessions.values_mut() {
+            state.calls.resume(&mut self.outbox);
+            state.listens.on_tick(now, &mut self.outbox);
+        }
     }
 
     pub(super) fn on_caller(&mut self, session: u64, message: Rpc) {
-        let state = self.sessions.entry(session).or_default();
+        let state = self.sessions.entry(session).or_insert_with(|| Session {
+            phase: Phase::New,
+            client: Client::default(),
+            calls: Calls::new(session),
+            listens: Listens::new(session),
+        });
         if let Some(id) = message.request_id().cloned() {
-            let response = self.on_request(session, id, message);
-            self.to_callers
-                .extend(response.map(|response| (session, response)));
+            if let Some(response) = self.on_request(session, id, message) {
+                self.outbox.tell(session, response);
+            }
+        } else if message.method.is_none() {
+            state.calls.on_answer(&message, &mut self.outbox);
         } else if message.is("notifications/initialized") {
-            state.is_initialized = true;
+            state.phase = Phase::Initialized;
         } else if message.is(CANCELLED) {
             let id = message.get(CANCELLED_ID);
-            let cancelled = Session {
-                calls: state
-                    .calls
-                    .extract_if(.., |_, call| call.id == id)
-                    .collect(),
-                listens: state
-                    .listens
-                    .extract_if(.., |listen| listen.id == id)
-                    .collect(),
-                ..Session::default()
-            };
-            self.release(&cancelled);
+            state.calls.cancel(|call| call.id == id, &mut self.outbox);
+            self.subscriptions.cancel(session, &id, &mut self.outbox);
         }
     }
 
     pub(super) fn end(&mut self, session: u64) {
-        if let Some(ended) = self.sessions.remove(&session) {
-            self.release(&ended);
+        if let Some(mut ended) = self.sessions.remove(&session) {
+            ended.calls.cancel(|_| true, &mut self.outbox);
+            ended.listens.end(&mut self.outbox);
+            self.subscriptions.end(session, &mut self.outbox);
         }
     }
 
     /// Forwards a request, or returns the answer.
     fn on_request(&mut self, session: u64, id: Value, request: Rpc) -> Option<Rpc> {
-        let handshake = self.handshake.as_ref()?;
+        let server = self.server.as_ref()?;
         let state = self.sessions.get_mut(&session)?;
+        let outbox = &mut self.outbox;
+        if mcp_json::is_rounded(&id) {
+            return Some(Rpc::refusal(request.text()));
+        }
+        if request.is("initialize") {
+            return Some(state.initialize(request, server, outbox).with_id(id));
+        }
+        if let Some(refusal) = revision::refusal(&request, &server.revisions) {
+            return Some(refusal);
+        }
         let method = request.method.clone()?;
-        match method.as_str() {
-            "initialize" => {
-                let path = &["result", "protocolVersion"];
-                let agreed =
-                    revision::negotiate(&request, handshake.get(path).as_str().unwrap_or_default());
-                return Some(handshake.clone().with_id(id).with(path, agreed));
+        let is_stateless = revision::is_stateless(&request);
+        match state.phase {
+            Phase::New if is_stateless => state.phase = Phase::Stateless,
+            Phase::Stateless if !is_stateless && method != "ping" => {
+                return Some(revision::missing(&id, VERSION));
             }
-            DISCOVER if self.translates => {
-                return Some(revision::discovery(handshake).with_id(id));
-            }
-            "logging/setLevel" => return Some(Rpc::result(&id, json!({}))),
-            _ if method.starts_with("tasks/") => {
-                return Some(Rpc::error(&id, METHOD_NOT_FOUND, NOT_SHARED));
-            }
-            "resources/unsubscribe" => {
-                let uri = state.uris.take(&request.get(URI));
-                self.unsubscribe(uri.iter());
-                return Some(Rpc::result(&id, json!({})));
-            }
-            _ if state.calls.len() + state.listens.len() + state.all_uris().count()
-                >= REQUESTS_MAX =>
-            {
-                return Some(Rpc::error(&id, INTERNAL_ERROR, TOO_MANY));
-            }
-            LISTEN if self.translates => {
-                let capabilities = handshake.get(&["result", "capabilities"]);
-                let listen = Listen::accept(id, &request.get(FILTER), &capabilities);
-                for uri in listen.uris() {
-                    self.ask("resources/subscribe", &json!({ "uri": uri }));
-                }
-                let acknowledgement = listen.acknowledgement();
-                self.sessions.get_mut(&session)?.listens.push(listen);
-                return Some(acknowledgement);
-            }
-            "resources/subscribe" => state.uris.extend([request.get(URI)]),
             _ => {}
         }
-        self.last_id += 1;
-        let is_translated = self.translates && revision::is_stateless(&request);
-        let token = request.get(TOKEN);
-        let request = match token {
-            Value::Null => request.without(TOKEN),
-            _ => request.with(TOKEN, self.last_id),
+        let request = match (is_stateless, server.is_stateless) {
+            (true, true) => {
+                request.without(&["params", "_meta", CAPABILITIES, "extensions", TASKS])
+            }
+            (true, false) => translation::downgrade_request(request),
+            (false, true) => state.client.upgrade_request(request),
+            (false, false) => request,
         };
-        let request = match is_translated {
-            true => revision::downgrade(request),
-            false => request.without(&["params", "_meta", CAPABILITIES, "extensions", TASKS]),
+        let done = || match is_stateless {
+            true => revision::upgrade(Rpc::result(&id, json!({})), &method),
+            false => Rpc::result(&id, json!({})),
         };
-        self.to_server
-            .push(request.without(&["params", "task"]).with_id(self.last_id));
-        state.calls.insert(
-            self.last_id,
-            Call {
-                id,
-                method,
-                token,
-                is_translated,
-            },
-        );
+        match (method.as_str(), server.is_stateless) {
+            (DISCOVER, false) => {
+                Some(translation::discovery(server.handshake.clone(), &server.info).with_id(id))
+            }
+            ("ping", true) | ("logging/setLevel", _) => Some(done()),
+            (LISTEN, false) | ("resources/subscribe", _) => self.subscribe(session, id, request),
+            ("resources/unsubscribe", _) => {
+                if let Value::String(uri) = request.get(URI) {
+                    state.listens.unsubscribe(&uri, outbox);
+                    self.subscriptions.unsubscribe(session, &uri, outbox);
+                }
+                Some(done())
+            }
+            _ if method.starts_with("tasks/") => {
+                Some(Rpc::error(&id, METHOD_NOT_FOUND, NOT_SHARED))
+            }
+            _ => {
+                state.calls.begin(request, is_stateless, server, outbox);
+                None
+            }
+        }
+    }
+
+    /// Begins a subscription, or returns its refusal.
+    fn subscribe(&mut self, session: u64, id: Value, request: Rpc) -> Option<Rpc> {
+        let server = self.server.as_ref()?;
+        let listens = &mut self.sessions.get_mut(&session)?.listens;
+        let is_listen = request.is(LISTEN);
+        let wanted = request.get(if is_listen { FILTER } else { URI });
+        let added = wanted[URIS].as_array().map_or(0, Vec::len).max(1);
+        if listens.count() + self.subscriptions.count(session) + added > REQUESTS_MAX {
+            return Some(Rpc::error(&id, INTERNAL_ERROR, TOO_MANY));
+        }
+        match (&wanted, meta_of(request), is_listen) {
+            (Value::Object(_), Some(meta), true) => {
+                // Each URI becomes a request, which must not multiply what the caller has sent.
+                let meta = json!({ CALLER: meta[CALLER] });
+                let listen = Listen::accept(id, &wanted, &server.handshake.get(OFFERED));
+                self.subscriptions
+                    .begin(session, Request::Listen(listen), &meta, &mut self.outbox);
+            }
+            (Value::String(uri), Some(meta), false) if server.is_stateless => {
+                listens.subscribe(id, uri, &meta, &mut self.outbox);
+            }
+            (Value::String(_), Some(meta), false) => {
+                let request = Request::Subscribe { id, uri: wanted };
+                self.subscriptions
+                    .begin(session, request, &meta, &mut self.outbox);
+            }
+            _ => return Some(Rpc::error(&id, INVALID_PARAMS, INVALID_SUBSCRIPTION)),
+        }
         None
     }
 
     pub(super) fn on_server(&mut self, message: Rpc) {
-        let routed = match (&message.id, message.method.as_deref()) {
-            (Some(id), Some("ping")) => return self.to_server.push(Rpc::result(id, json!({}))),
-            (Some(id), Some(_)) => {
-                return self
+        let outbox = &mut self.outbox;
+        let is_stateless = self.server.as_ref().map(|server| server.is_stateless);
+        match (&message.id, message.method.as_deref(), is_stateless) {
+            (Some(id), Some("ping"), _) => outbox.to_server.push(Rpc::result(id, json!({}))),
+            (Some(id), Some(_), _) => {
+                outbox
                     .to_server
-                    .push(Rpc::error(id, METHOD_NOT_FOUND, NOT_SHARED));
+                    .push(Rpc::error(id, METHOD_NOT_FOUND, NOT_SHARED))
             }
-            (_, None) if !self.is_ready() => return self.on_handshake(message),
-            (_, None) => self.on_response(message),
-            (_, Some("notifications/progress")) => {
-                self.route(message, &["params", "progressToken"], |call| &call.token)
+            (_, _, None) => self.server = self.opening.on_server(message, outbox),
+            (_, None, _) => self.on_response(message),
+            (_, Some("notifications/progress"), _) => self.route(message, PROGRESS_TOKEN),
+            (_, Some(CANCELLED), Some(true)) => self.route(message, CANCELLED_ID),
+            (_, _, Some(true)) if message.raw(LISTEN_ID).is_some() => {
+                self.route(message, LISTEN_ID)
             }
-            _ if self.translates => return self.announce(&message),
-            (_, Some(CANCELLED)) => self.route(message, CANCELLED_ID, |call| &call.id),
-            _ => self.route(message, &["params", "_meta", SUBSCRIPTION], |call| &call.id),
-        };
-        self.to_callers.extend(routed);
-    }
-
-    fn on_handshake(&mut self, response: Rpc) {
-        self.translates = response.raw(&["result"]).is_some();
-        if self.translates {
-            self.to_server
-                .push(Rpc::notification("notifications/initialized", json!({})));
+            _ => self.announce(&message),
         }
-        self.handshake = Some(restrict(response));
     }
 
-    fn on_response(&mut self, response: Rpc) -> Option<(u64, Rpc)> {
-        let number = response.id.as_ref()?.as_u64()?;
-        let mut sessions = self.sessions.iter_mut();
-        let (session, call) =
-            sessions.find_map(|(id, state)| Some((*id, state.calls.remove(&number)?)))?;
-        let response = match call.method.as_str() {
-            method if call.is_translated => revision::sign(
-                revision::upgrade(response, method),
-                self.handshake.as_ref()?,
-            ),
-            DISCOVER => restrict(response),
-            LISTEN => response.with(&["result", "_meta", SUBSCRIPTION], &call.id),
-            _ => response,
+    fn on_response(&mut self, response: Rpc) {
+        let number = response.id.as_ref().and_then(Value::as_u64);
+        let (Some(number), Some(server)) = (number, &self.server) else {
+            return;
         };
-        Some((session, response.with_id(call.id)))
+        let outbox = &mut self.outbox;
+        for state in self.sessions.values_mut() {
+            if state.calls.get(number).is_some() {
+                return state
+                    .calls
+                    .on_response(number, response, &state.client, server, outbox);
+            } else if state.listens.has(number) {
+                return state.listens.on_server(number, response, outbox);
+            }
+        }
+        self.subscriptions.on_response(number, response, outbox);
     }
 
-    /// Finds the call whose number is at `path`, and puts the caller's own value there.
-    fn route(
-        &self,
-        notification: Rpc,
-        path: &[&str],
-        original: fn(&Call) -> &Value,
-    ) -> Option<(u64, Rpc)> {
-        let number = notification.get(path).as_u64()?;
-        let mut sessions = self.sessions.iter();
-        let (session, call) =
-            sessions.find_map(|(id, state)| Some((*id, state.calls.get(&number)?)))?;
-        Some((session, notification.with(path, original(call))))
+    /// Finds the request whose number is at `path`, and puts the caller's own value there.
+    fn route(&mut self, notification: Rpc, path: &[&str]) {
+        let Some(number) = notification.get(path).as_u64() else {
+            return;
+        };
+        for (&session, state) in &mut self.sessions {
+            if let Some(call) = state.calls.get(number) {
+                let original = if path == PROGRESS_TOKEN {
+                    &call.token
+                } else {
+                    &call.id
+                };
+                let mut notification = notification.with(path, original);
+                if path == CANCELLED_ID {
+                    notification = notification.with(LISTEN_ID, original);
+                    state.calls.forget(number);
+                }
+                return self.outbox.tell(session, notification);
+            } else if state.listens.has(number) {
+                return state
+                    .listens
+                    .on_server(number, notification, &mut self.outbox);
+            }
+        }
     }
 
-    /// Tells the change of a list or a resource to the sessions that have asked for it.
+    /// Passes on a change that names no subscription.
     fn announce(&mut self, notification: &Rpc) {
-        let uri = notification.get(URI);
-        let is_changed =
-            |list: &&str| notification.is(&format!("notifications/{list}/list_changed"));
-        let list = LISTS.into_iter().find(is_changed);
-        let change = match list {
-            Some(list) => revision::list_changed(list),
-            None if notification.is(UPDATED) => notification.clone(),
-            None => return,
-        };
-        for (&session, state) in &self.sessions {
-            if list.map_or(state.uris.contains(&uri), |_| state.is_initialized) {
-                self.to_callers.push((session, change.clone()));
+        if let Some(list) = revision::changed_list(notification) {
+            for (&session, state) in &self.sessions {
+                if state.phase == Phase::Initialized {
+                    self.outbox.tell(session, revision::list_changed(list));
+                }
             }
-            let listens = state.listens.iter().filter(|listen| match list {
-                Some(list) => listen.has_list(list),
-                None => listen.uris().any(|wanted| *wanted == uri),
-            });
-            self.to_callers
-                .extend(listens.map(|listen| (session, listen.stamp(change.clone()))));
         }
-    }
-
-    /// Ends these calls and subscriptions at the server.
-    fn release(&mut self, ended: &Session) {
-        let cancel = |id| Rpc::notification(CANCELLED, json!({ "requestId": id }));
-        self.to_server.extend(ended.calls.keys().map(cancel));
-        self.unsubscribe(ended.all_uris());
-    }
-
-    fn unsubscribe<'a>(&mut self, uris: impl Iterator<Item = &'a Value>) {
-        let wanted: HashSet<_> = self.sessions.values().flat_map(Session::all_uris).collect();
-        let unwanted: HashSet<_> = uris.filter(|uri| !wanted.contains(uri)).collect();
-        for uri in unwanted {
-            self.ask("resources/unsubscribe", &json!({ "uri": uri }));
-        }
-    }
-
-    /// Sends a request whose response reaches no caller.
-    fn ask(&mut self, method: &str, params: &Value) {
-        self.last_id += 1;
-        self.to_server
-            .push(Rpc::notification(method, params).with_id(self.last_id));
+        self.subscriptions
+            .on_notification(notification, &mut self.outbox);
     }
 }
 
 impl Session {
-    fn all_uris(&self) -> impl Iterator<Item = &Value> {
-        self.uris
-            .iter()
-            .chain(self.listens.iter().flat_map(Listen::uris))
+    fn initialize(&mut self, request: Rpc, server: &Server, outbox: &mut Outbox) -> Rpc {
+        let path = &["result", "protocolVersion"];
+        let agreed = revision::negotiate(
+            &request,
+            server.handshake.get(path).as_str().unwrap_or_default(),
+        );
+        self.phase = Phase::Initializing;
+        self.client = Client::new(&request);
+        if server.is_stateless
+            && let Some(meta) = meta_of(self.client.upgrade_request(request))
+        {
+            self.listens
+                .follow_lists(&server.handshake.get(OFFERED), &meta, outbox);
+        }
+        server.handshake.clone().with(path, agreed)
     }
 }
 
-/// Removes the server's capabilities that cannot be tied to one caller.
-fn restrict(response: Rpc) -> Rpc {
-    response
-        .without(&["result", "capabilities", "logging"])
-        .without(&["result", "capabilities", "tasks"])
-        .without(&["result", "capabilities", "experimental"])
-        .without(&["result", "capabilities", "extensions", TASKS])
+/// Returns the `_meta` for the requests that are made on behalf of this one, because it names the caller.
+fn meta_of(request: Rpc) -> Option<Value> {
+    let request = request.change_meta(|meta| drop(meta.remove("progressToken")));
+    Some(request.get(&["params", "_meta"])).filter(Value::is_object)
 }
 
-const TOKEN: &[&str] = &["params", "_meta", "progressToken"];
-const TASKS: &str = "io.modelcontextprotocol/tasks";
+/// The field of `_meta` in which the sharer names the verified caller.
+pub(super) const CALLER: &str = "tidings/caller";
+const OFFERED: &[&str] = &["result", "capabilities"];
+const PROGRESS_TOKEN: &[&str] = &["params", "progressToken"];
+const LISTEN_ID: &[&str] = &["params", "_meta", SUBSCRIPTION];
 const NOT_SHARED: &str =
     "this method is not available, because several hosts share the server's process";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn ready() -> Multiplexer {
-        let mut multiplexer = Multiplexer::new();
-        let capabilities =
-            json!({ "logging": {}, "tasks": {}, "resources": { "subscribe": true } });
-        multiplexer.on_server(Rpc::result(
-            &1.into(),
-            json!({ "capabilities": capabilities }),
-        ));
-        multiplexer.to_server.clear();
-        multiplexer
-    }
-
-    fn request(method: &str, params: Value) -> Rpc {
-        Rpc::notification(method, params).with_id("same")
-    }
-
-    fn delivered(multiplexer: &mut Multiplexer, path: &[&str]) -> Value {
-        let messages = multiplexer.to_callers.drain(..);
-        messages
-            .map(|(session, message)| json!([session, message.get(path)]))
-            .collect()
-    }
-
-    #[test]
-    fn equal_ids_and_tokens_of_two_callers_stay_apart() {
-        let mut multiplexer = ready();
-        for session in [7, 8] {
-            multiplexer.on_caller(
-                session,
-                request("tools/call", json!({ "_meta": { "progressToken": "t" } })),
-            );
-        }
-        let calls = std::mem::take(&mut multiplexer.to_server);
-        for id in [calls[1].get(&["id"]), "same".into()] {
-            multiplexer.on_caller(7, Rpc::notification(CANCELLED, json!({ "requestId": id })));
-        }
-        let cancelled: Vec<_> = multiplexer
-            .to_server
-            .iter()
-            .map(|one| one.get(CANCELLED_ID))
-            .collect();
-        assert_eq!(cancelled, [calls[0].get(&["id"])]);
-        for call in &calls {
-            multiplexer.on_server(Rpc::notification(
-                "notifications/progress",
-                json!({ "progressToken": call.get(TOKEN) }),
-            ));
-        }
-        assert_eq!(
-            delivered(&mut multiplexer, &["params", "progressToken"]),
-            json!([[8, "t"]])
-        );
-        for call in &calls {
-            multiplexer.on_server(Rpc::result(&call.get(&["id"]), json!({})));
-        }
-        assert_eq!(delivered(&mut multiplexer, &["id"]), json!([[8, "same"]]));
-    }
-
-    #[test]
-    fn what_belongs_to_no_caller_is_neither_offered_nor_delivered() {
-        let mut multiplexer = ready();
-        multiplexer.on_caller(7, request("initialize", json!({})));
-        multiplexer.on_caller(7, Rpc::notification("notifications/initialized", json!({})));
-        multiplexer.on_server(Rpc::notification("notifications/message", json!({})));
-        multiplexer.on_server(request("sampling/createMessage", json!({})));
-        let offered = json!([[7, { "resources": { "subscribe": true } }]]);
-        assert_eq!(
-            delivered(&mut multiplexer, &["result", "capabilities"]),
-            offered
-        );
-        assert_eq!(
-            multiplexer.to_server[0].get(&["error", "code"]),
-            METHOD_NOT_FOUND
-        );
-    }
-
-    #[test]
-    fn subscription_serves_both_revisions_and_ends_with_its_last_session() {
-        let mut multiplexer = ready();
-        multiplexer.on_caller(7, request("resources/subscribe", json!({ "uri": "a" })));
-        multiplexer.on_caller(
-            8,
-            request(
-                LISTEN,
-                json!({ "notifications": { "resourceSubscriptions": ["a"] } }),
-            ),
-        );
-        multiplexer.on_caller(9, request("resources/unsubscribe", json!({ "uri": "a" })));
-        multiplexer.to_callers.clear();
-        multiplexer.on_server(revision::updated(&"a".into()));
-        assert_eq!(
-            delivered(&mut multiplexer, &["params", "_meta", SUBSCRIPTION]),
-            json!([[7, null], [8, "same"]])
-        );
-        for (session, is_last) in [(7, false), (8, true)] {
-            multiplexer.end(session);
-            assert_eq!(
-                multiplexer
-                    .to_server
-                    .iter()
-                    .any(|one| one.is("resources/unsubscribe")),
-                is_last
-            );
-        }
-    }
-
-    #[test]
-    fn server_without_a_handshake_serves_listens_itself() {
-        let mut multiplexer = Multiplexer::new();
-        multiplexer.on_server(Rpc::error(&1.into(), METHOD_NOT_FOUND, ""));
-        multiplexer.on_caller(7, request(LISTEN, json!({})));
-        let id = multiplexer.to_server[1].get(&["id"]);
-        multiplexer.on_server(
-            Listen {
-                id,
-                filter: json!({}),
-            }
-            .acknowledgement(),
-        );
-        assert_eq!(
-            delivered(&mut multiplexer, &["params", "_meta", SUBSCRIPTION]),
-            json!([[7, "same"]])
-        );
-    }
-}
+const INVALID_SUBSCRIPTION: &str =
+    "the parameters of the subscription are invalid, or larger than 16 KiB";
