@@ -242,3 +242,14 @@ test("output that is no longer stored gives the result, an error or a gap", asyn
   assert.equal(await readAll(job.follow({ onGap: (gap) => gaps.push(gap.topic) })), "");
   assert.deepEqual(gaps, [`job.${job.id}`]);
 });
+
+test("an EventSource is told to retry while a node that may have its job is down", async () => {
+  const [survivor, holder] = await NodeProcess.cluster(2);
+  const get = (accept) => fetch(`http://${survivor.http}/v1/jobs/${"1".repeat(32)}/output`, { headers: { accept } });
+  const isFinal = async (accept) => (await get(accept)).status === 404;
+  await eventually(() => isFinal("text/event-stream"));
+  await holder.kill();
+  await survivor.meets(1);
+  await eventually(() => isFinal("*/*"));
+  assert.match(await (await get("text/event-stream")).text(), /event: busy/);
+});

@@ -60,3 +60,40 @@ async fn pages_of_named_origins_may_read_and_nothing_else() {
         assert_eq!(allowed.is_some_and(|own| own == origin), status != 403);
     }
 }
+
+#[tokio::test]
+async fn event_source_is_told_to_retry_while_all_connections_are_in_use() {
+    let http = HttpConfig {
+        http_connections_max: Count::of::<1>(),
+        ..HttpConfig::default()
+    };
+    let server = HttpServer::start_with(Default::default(), http).await;
+    let (silent, mut inbox) = server.node.session(Default::default()).unwrap();
+    silent.subscribe(&"a".parse().unwrap()).unwrap();
+    let url = format!("http://{}/v1/topics/a?assured=30s", server.addr);
+    let refused = async {
+        inbox.recv().await.unwrap();
+        // The node closes the connection of a caller that is slow to send its request.
+        let mut answers = Vec::new();
+        while answers.len() < 2 {
+            let request = match answers.len() {
+                0 => event_source(server.addr),
+                _ => reqwest::Client::new().get(&url),
+            };
+            answers.extend(request.send().await);
+        }
+        assert_eq!(answers[1].status(), 503);
+        assert!(
+            answers
+                .remove(0)
+                .text()
+                .await
+                .unwrap()
+                .starts_with("retry: ")
+        );
+    };
+    tokio::select! {
+        answer = reqwest::Client::new().post(&url).header("tidings-wait-for", "acknowledged").send() => panic!("{answer:?}"),
+        () = refused => {}
+    }
+}

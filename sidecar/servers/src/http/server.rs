@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::header::CONNECTION;
 use axum::http::{Method, Request, Response, StatusCode};
 use axum::response::IntoResponse;
 use futures::FutureExt;
@@ -26,6 +27,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{debug, info};
 
 use super::browsers;
+use super::error::Error;
 use super::host_policy::HostPolicy;
 use super::stall_timeout::StallTimeout;
 use super::tokens::RequestToken;
@@ -57,9 +59,7 @@ pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_po
         };
         let Some(slot) = slot else {
             info!(%peer, "refused an HTTP connection: too many connections");
-            // A fresh socket buffers this much at once. A
-            // caller that is already gone needs no answer.
-            let _ = stream.try_write(FULL_RESPONSE);
+            server.refuse(stream, RemoteAddr(peer)).await;
             continue;
         };
         number += 1;
@@ -68,7 +68,9 @@ pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_po
         server.connections.lock().insert(number, shared);
         let server = Arc::clone(&server);
         node.spawn(async move {
-            server.serve(stream, RemoteAddr(peer), &connection).await;
+            server
+                .serve(&server.app, stream, RemoteAddr(peer), &connection)
+                .await;
             server.connections.lock().remove(&number);
             drop(slot);
         });
@@ -152,8 +154,31 @@ impl Drop for ConnectionGuard {
 }
 
 impl Server {
-    async fn serve(&self, stream: TcpStream, remote: RemoteAddr, connection: &Arc<Connection>) {
-        let app = TowerToHyperService::new(self.app.clone());
+    /// Answers one request with status 503. It must read the request, because an `EventSource` needs another
+    /// answer. No connection is accepted meanwhile, because this one may have the last file descriptor.
+    async fn refuse(&self, stream: TcpStream, remote: RemoteAddr) {
+        let refusal = async || {
+            (
+                [(CONNECTION, "close")],
+                Error::unavailable("too many connections"),
+            )
+        };
+        let app = Router::new().fallback(refusal);
+        let _ = timeout(
+            REFUSAL_MAX,
+            self.serve(&app, stream, remote, &Arc::default()),
+        )
+        .await;
+    }
+
+    async fn serve(
+        &self,
+        app: &Router,
+        stream: TcpStream,
+        remote: RemoteAddr,
+        connection: &Arc<Connection>,
+    ) {
+        let app = TowerToHyperService::new(app.clone());
         let service = service_fn(async |mut request: Request<Incoming>| {
             if let Err(refusal) = self.host_policy.check(&request) {
                 return Ok::<Response<_>, Infallible>(refusal.into_response());
@@ -240,10 +265,6 @@ fn is_close(error: &hyper::Error) -> bool {
         )
 }
 
-const FULL_RESPONSE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
-    content-type: application/json\r\ncontent-length: 33\r\nconnection: close\r\n\r\n\
-    {\"error\":\"too many connections\"}\n";
-
 /// How long a caller may take for the head of a request, and pause between two requests.
 const HEADERS_MAX: Duration = Duration::from_secs(10);
 /// The maximum age of a connection. After it, the present answer is the last one.
@@ -254,19 +275,9 @@ const AGE_CHECK: Duration = Duration::from_secs(5);
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// How long a connection may take to end when its slot is needed.
 const END_MAX: Duration = Duration::from_secs(1);
+/// How long a connection without a slot has for its request. After that, it is closed without an answer.
+const REFUSAL_MAX: Duration = Duration::from_millis(100);
 /// How long a caller may read nothing of what is written to it.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of a request's head, in bytes.
 const BUFFER_BYTES_MAX: usize = 32 << 10;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refused_http_connection_gets_a_complete_response() {
-        let text = std::str::from_utf8(FULL_RESPONSE).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap();
-        assert!(head.contains(&format!("content-length: {}", body.len())));
-    }
-}

@@ -1,6 +1,8 @@
 //! Reads the output of a job, from attempt to attempt.
 
+use axum::extract::{Request, State};
 use axum::response::Response;
+use futures::TryStreamExt;
 use futures::stream::unfold;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -8,12 +10,14 @@ use serde_json::json;
 use tidings::jobs::{JobError, JobFollowing, JobId, JobOutput};
 
 use super::response::{self, Item, MissedChunksEvent, Reader};
-use crate::api::JobDetails;
+use crate::api::{JobDetails, NodeAnswer};
 use crate::common::route::Route;
+use crate::http::browsers;
 use crate::http::error::Error;
 use crate::http::extract::Path;
 use crate::http::route_table::RouteTable;
 use crate::http::routes::events::event;
+use crate::http::state::HttpState;
 
 /// The output of an attempt begins. It replaces all output so far.
 #[derive(Serialize, JsonSchema)]
@@ -45,7 +49,12 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     table.add(route, follow);
 }
 
-async fn follow(reader: Reader, Path(id): Path<JobId>) -> Result<Response, Error> {
+async fn follow(
+    reader: Reader,
+    Path(id): Path<JobId>,
+    State(state): State<HttpState>,
+    request: Request,
+) -> Result<Response, Error> {
     let mut output = reader.session.jobs().follow(id);
     if let Some((stream, offset)) = reader.resumption()? {
         output = output.resuming(stream, offset);
@@ -53,10 +62,17 @@ async fn follow(reader: Reader, Path(id): Path<JobId>) -> Result<Response, Error
     let items = unfold(output, async |mut output| {
         Some((next_item(&mut output).await, output))
     });
+    let wants_events = browsers::wants_events(&request);
+    let is_outage = move || NodeAnswer::all(&state.node).iter().any(|node| !node.live);
+    let items = items.map_err(move |error| match error {
+        // A node that is down may have the job, and status 404 would close an `EventSource` for good.
+        JobError::Unknown(_) if wants_events && is_outage() => Error::unavailable(error),
+        error => error.into(),
+    });
     reader.respond(items).await
 }
 
-async fn next_item(output: &mut JobFollowing) -> Result<Item, Error> {
+async fn next_item(output: &mut JobFollowing) -> Result<Item, JobError> {
     let offset_of = |output: &JobFollowing| output.position().map_or(0, |(_, offset)| offset);
     let offset = offset_of(output);
     loop {
@@ -83,7 +99,7 @@ async fn next_item(output: &mut JobFollowing) -> Result<Item, Error> {
                 from: offset,
                 to: offset_of(output),
             }),
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         });
     }
 }
