@@ -172,9 +172,40 @@ const SENT_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
+    use tidings::access::{Access, Rights, User};
     use tidings::{Config, SessionOptions};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_feeds_of_users_have_their_own_bounds() {
+        let node = Node::start(Config::default(), None).await.unwrap();
+        let feeds = Feeds::start(&node);
+        let user = |name: &str| Access::of_user(&User::new(name).unwrap(), Rights::default());
+        let add = async |access| {
+            sleep(Duration::from_millis(1)).await;
+            let options = SessionOptions {
+                access,
+                ..SessionOptions::default()
+            };
+            let (session, inbox) = node.session(options).unwrap();
+            let id = feeds.add(session, inbox, "a".parse().unwrap()).feed.id;
+            feeds.trim();
+            id
+        };
+        let of_backend = add(Access::default()).await;
+        let of_alice = add(user("alice")).await;
+        for _ in 0..2 * IDLE_MAX {
+            add(user("eve")).await;
+        }
+        assert_eq!(node.stats().sessions, 2 + IDLE_PER_USER_MAX);
+        assert!(feeds.find(of_alice).is_some());
+        for number in 0..2 * IDLE_MAX {
+            add(user(&number.to_string())).await;
+        }
+        assert_eq!(node.stats().sessions, 1 + IDLE_MAX);
+        assert!(feeds.find(of_backend).is_some());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn feeds_without_a_reader_are_bounded_in_number_and_time() {

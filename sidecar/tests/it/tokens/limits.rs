@@ -3,6 +3,7 @@
 use tidings::Message;
 use tidings::access::{Access, Rights, User};
 use tidings::config::Count;
+use tidings::errors::BroadcastError;
 use tokio::time::timeout;
 
 use super::*;
@@ -99,4 +100,77 @@ async fn user_gets_a_small_share_of_long_http_requests() {
     let _open = futures::future::join_all((0..32).map(|_| watch("eve"))).await;
     assert_eq!(watch("eve").await.unwrap().status(), 503);
     assert_eq!(watch("alice").await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn users_do_not_take_the_shared_http_sessions() {
+    let server = Server::start().await;
+    let (silent, mut inbox) = server.session();
+    silent.subscribe(&"ask.*".parse().unwrap()).unwrap();
+    let asking = (0..20).map(|user| {
+        let route = format!("POST /v1/topics/ask.{user}?assured=60s");
+        server
+            .http(&route)
+            .header("tidings-wait-for", "acknowledged")
+            .bearer_auth(token_of(&user.to_string()))
+            .send()
+    });
+    let publishing = async {
+        for _ in 0..20 {
+            inbox.recv().await.unwrap();
+        }
+        server
+            .http("POST /v1/topics/lobby")
+            .bearer_auth("backend")
+            .send()
+            .await
+            .unwrap()
+    };
+    tokio::select! {
+        (answer, ..) = futures::future::select_all(asking) => panic!("{answer:?}"),
+        answer = publishing => assert_eq!(answer.status(), 200),
+    }
+}
+
+#[tokio::test]
+async fn user_gets_a_small_share_of_assured_messages() {
+    let server = Server::start().await;
+    let (silent, _unread) = server.session();
+    silent.subscribe(&"lobby".parse().unwrap()).unwrap();
+    let [(eve, _), (alice, _)] = &["eve", "alice"].map(|name| {
+        let access = Access::of_user(&User::new(name).unwrap(), Rights::default());
+        let options = SessionOptions {
+            access,
+            ..SessionOptions::default()
+        };
+        server.0.node().session(options).unwrap()
+    });
+    let send = |session: &Session| {
+        session.broadcast_assured(
+            Message::new("lobby".parse().unwrap(), "x"),
+            Default::default(),
+        )
+    };
+    let open: Vec<_> = (0..256).map(|_| send(eve).unwrap()).collect();
+    assert!(matches!(
+        send(eve),
+        Err(BroadcastError::TooManyAssured { max: 256 })
+    ));
+    assert!(send(alice).is_ok());
+    drop(open);
+    assert!(send(eve).is_ok());
+}
+
+#[tokio::test]
+async fn changes_of_presence_beyond_the_burst_are_delayed_and_not_refused() {
+    let server = Server::start().await;
+    let mut eve = server.connect(&token_of("eve")).await;
+    let start = tokio::time::Instant::now();
+    let changes = "PUB $TIDINGS.presence.lobby 2\r\n{}\r\n".repeat(555);
+    assert_eq!(
+        eve.ask(&format!("SUB lobby 1\r\n{changes}")).await.concat(),
+        ""
+    );
+    // A slow machine cannot fail a lower bound.
+    assert!(start.elapsed().as_secs() >= 1);
 }
