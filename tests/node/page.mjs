@@ -112,9 +112,11 @@ async function markup(page) {
   assert.equal(await page.locator("#stream-text").textContent(), `${text}\n the end`);
   const named = (await agent.request("$TIDINGS.stream.open.chat.7", "", { timeout: 30_000 })).json();
   agent.publish(named.push, "by\r\nname");
-  await shows(page, "#stream-count", "1 open in the cluster, 1 listed");
-  await page.goto(cluster.url(1, "/#streams/chat.7"));
+  await shows(page, "#stream-count", "1 open in the cluster, 2 listed");
+  await page.getByRole("option").filter({ hasText: "chat.7" }).click();
   await shows(page, "#stream-text", /^by\s+name$/);
+  agent.publish(named.finish);
+  await shows(page, "#stream-list", "ended");
   await search(page, text);
   await shows(page, "#stream-list", text);
   await isHarmless();

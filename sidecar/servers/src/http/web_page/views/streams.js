@@ -1,6 +1,6 @@
 // The view of streams: those that grow while it is open, beside the text of the selected one.
 
-import { address, follow } from "../api.js";
+import { address, follow, get, keepLoading } from "../api.js";
 import { byId, place, setText } from "../dom.js";
 import { count, cut, plural } from "../format.js";
 import { VirtualList } from "./virtual_list.js";
@@ -8,10 +8,12 @@ import { VirtualList } from "./virtual_list.js";
 const STREAMS_MAX = 1_000;
 /** The page shows the end of a longer stream. */
 const TEXT_MAX = 200_000;
-const SIGNS = { open: "●", complete: "✓", done: "✓" };
+const SIGNS = { open: "●", complete: "✓", done: "✓", ended: "○" };
+/** A named stream has a claim with this prefix while it is written. */
+const CLAIM_PREFIX = "$TIDINGS.stream.";
 
 export class StreamsView {
-  /** `{key, chunks, state}` by id, oldest first. */
+  /** `{key, chunks, state}` by id or name, oldest first. A named stream has `isNamed` instead of `chunks`. */
   #streams = new Map();
   #list = new VirtualList(byId("stream-list"), cells, select);
   #render;
@@ -53,7 +55,7 @@ export class StreamsView {
 
   render({ overview }, query) {
     const found = [...this.#streams.values()].filter(({ key }) => key.includes(query)).reverse();
-    const nothing = `Streams appear here when they grow, except for named streams and the output of jobs.
+    const nothing = `Streams appear here when they grow, except for the output of jobs.
       To read any stream, enter its id, its name or the id of its job in the search field.`;
     this.#list.show(found, query ? `No stream matches. Enter opens “${cut(query, 80)}”.` : nothing);
     const open = (overview?.nodes ?? []).reduce((sum, { metrics }) => sum + (metrics?.open_streams ?? 0), 0);
@@ -66,7 +68,7 @@ export class StreamsView {
     if (isAtEnd) box.scrollTop = box.scrollHeight;
   }
 
-  /** Writers also publish their chunks on `stream.<id>`. */
+  /** Streams without a name also publish their chunks on `stream.<id>`. */
   #startListing() {
     [this.#listing, this.#listState] = [new AbortController(), "subscribing"];
     follow(address(["topics", "stream.*", "messages"], { linger: "false" }), {
@@ -77,6 +79,20 @@ export class StreamsView {
       },
       onProblem: ({ message }) => (this.#listState = `✕ ${message}`),
     });
+    const claims = address(["claims"], { topic: `${CLAIM_PREFIX}>`, limit: STREAMS_MAX / 2 });
+    keepLoading((signal) => get(claims, signal), this.#listing.signal, (page) => page && this.#noteNames(page));
+  }
+
+  #noteNames({ claims, next }) {
+    for (const stream of this.#streams.values()) {
+      if (!stream.isNamed) continue;
+      // The page says nothing about the names after its last one.
+      if (next && CLAIM_PREFIX + stream.key > next) this.#streams.delete(stream.key);
+      else stream.state = "ended";
+    }
+    for (const { topic, holder } of claims) {
+      if (holder) this.#add({ key: topic.slice(CLAIM_PREFIX.length), isNamed: true, state: "open" });
+    }
   }
 
   #note({ topic, headers = [] }) {
@@ -84,7 +100,11 @@ export class StreamsView {
     const [offset, end] = [Number(header("Tidings-Stream-Offset")), header("Tidings-Stream-End")];
     if (Number.isNaN(offset)) return;
     const key = topic.slice("stream.".length);
-    this.#streams.set(key, { key, chunks: end ? offset : offset + 1, state: cut(end ?? "open", 20) });
+    this.#add({ key, chunks: end ? offset : offset + 1, state: cut(end ?? "open", 20) });
+  }
+
+  #add(stream) {
+    this.#streams.set(stream.key, stream);
     if (this.#streams.size > STREAMS_MAX) this.#streams.delete(this.#streams.keys().next().value);
   }
 
@@ -128,8 +148,8 @@ function chunkText(name, data) {
 
 const signed = (state) => `${Object.hasOwn(SIGNS, state) ? SIGNS[state] : "✕"} ${state}`;
 
-function cells({ key, chunks, state }) {
-  return [key, count(chunks), signed(state)];
+function cells({ key, isNamed, chunks, state }) {
+  return [key, isNamed ? "–" : count(chunks), signed(state)];
 }
 
 function select({ key }) {
