@@ -17,6 +17,7 @@ SETTINGS = f"""
 name = "sandboxes"
 secret = "{SECRET}"
 roles = ["sandbox"]
+submit_jobs = true
 [roles.sandbox]
 publish = ["box.{{user}}.>"]
 subscribe = ["box.{{user}}.>"]
@@ -94,3 +95,24 @@ async def test_refusal_of_a_token_names_its_cause(server):
     await agent.nats.force_reconnect()
     with pytest.raises(tidings.DeniedError, match="expired"):
         await agent.run_forever()
+
+
+async def test_user_follows_its_job_through_a_retry(server):
+    was_read = asyncio.Event()
+    async with tidings.connect(server, token="backend") as backend, tidings.connect(server, token=signed(600)) as ann:
+
+        @backend.worker("box.ann.job")
+        async def work(job):
+            await job.write(str(job.attempt))
+            await was_read.wait()
+            if job.attempt == 1:
+                raise OSError("the model is down")
+            for _ in range(40):  # This exceeds the window of credit.
+                await job.write("x" * 30_000)
+
+        job = await ann.submit("box.ann.job", backoff=0.01)
+        output = job.follow()
+        assert (await anext(output)).text() == "1"
+        was_read.set()
+        assert [(chunk.text()[0], chunk.restarts) async for chunk in output] == [("2", True)] + 40 * [("x", False)]
+        assert [chunk.offset async for chunk in job.follow(offset=39, attempt=2)] == [39, 40]

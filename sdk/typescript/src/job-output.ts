@@ -65,7 +65,7 @@ export async function* followJob(
     else offset = 0;
     current = next;
     try {
-      for await (const chunk of readers.follow(next.stream, { ...options, offset })) {
+      for await (const chunk of readers.follow(next.stream, { ...options, offset }, id)) {
         yield new JobChunk(chunk, next.attempt, source !== undefined && source !== next.stream);
         source = next.stream;
         offset = chunk.offset + 1;

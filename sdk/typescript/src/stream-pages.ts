@@ -2,7 +2,7 @@
 
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
-import { DisconnectedError, errorOf, invalid, type Refusal, UnavailableError } from "./errors.js";
+import { DeniedError, DisconnectedError, errorOf, invalid, InvalidError, type Refusal, UnavailableError } from "./errors.js";
 import { Mailbox } from "./mailbox.js";
 import { bytesOf } from "./runtime.js";
 import type { CallOptions } from "./waiting.js";
@@ -37,7 +37,7 @@ class Push {
   #creditsOwed = 0;
 
   /** The link must be ready. */
-  constructor(connection: Connection, subject: string, from: number) {
+  constructor(connection: Connection, subject: string, from: number, stream?: string) {
     this.#connection = connection;
     this.#epoch = connection.link.epoch;
     this.#subject = subject;
@@ -53,7 +53,8 @@ class Push {
       this.#hasEnded = true;
       this.#pages.end(error);
     };
-    connection.requests.send(subject, JSON.stringify({ push: true, from }), options, take).then(() => end(), end);
+    const request = JSON.stringify({ push: true, from, stream });
+    connection.requests.send(subject, request, options, take).then(() => end(), end);
   }
 
   async next(options: CallOptions): Promise<Page> {
@@ -95,12 +96,18 @@ function parsePage(data: Uint8Array): Page {
 export class Pages {
   readonly #connection: Connection;
   readonly #subject: string;
+  readonly #id: string;
+  readonly #job: string | undefined;
+  /** Is set once the stream itself is denied. The right to see its job then suffices, but that is slower. */
+  #denial: DeniedError | undefined;
   readonly #signal: AbortSignal | undefined;
   #push: Push | undefined;
 
-  constructor(connection: Connection, id: string, signal: AbortSignal | undefined) {
+  constructor(connection: Connection, id: string, signal: AbortSignal | undefined, job?: string) {
     this.#connection = connection;
     this.#subject = `$TIDINGS.stream.${id}`;
+    this.#id = id;
+    this.#job = job;
     this.#signal = signal;
   }
 
@@ -111,11 +118,26 @@ export class Pages {
     } catch (error) {
       if (!(error instanceof DisconnectedError || error instanceof UnavailableError)) throw error;
     }
+    try {
+      return await this.#request(from);
+    } catch (error) {
+      // An older node does not understand the request for a job's stream.
+      if (this.#denial) throw error instanceof InvalidError ? this.#denial : error;
+      if (!this.#job || !(error instanceof DeniedError)) throw error;
+      this.#denial = error;
+      this.close();
+      return this.next(from);
+    }
+  }
+
+  #request(from: number): Promise<Page> {
     const { link, requests } = this.#connection;
     return requests.repeat(this.#subject, { timeout: Infinity, signal: this.#signal }, async (signal) => {
       this.close();
       while (!link.isReady) await requests.ping({ signal });
-      this.#push = new Push(this.#connection, this.#subject, from);
+      this.#push = this.#denial
+        ? new Push(this.#connection, `$TIDINGS.job.stream.${this.#job}`, from, this.#id)
+        : new Push(this.#connection, this.#subject, from);
       return this.#push.next({ timeout: requests.timeout, signal });
     });
   }

@@ -57,8 +57,8 @@ export class StreamReaders {
     this.connection = connection;
   }
 
-  follow(id: string, options: FollowOptions): AsyncGenerator<Chunk, void, undefined> {
-    const pages = new Pages(this.connection, id, options.signal);
+  follow(id: string, options: FollowOptions, job?: string): AsyncGenerator<Chunk, void, undefined> {
+    const pages = new Pages(this.connection, id, options.signal, job);
     const chunks = this.#read(pages, id, options);
     abandoned.register(chunks, pages);
     return chunks;

@@ -3,11 +3,11 @@
 import assert from "node:assert/strict";
 import { suite, test } from "node:test";
 import { connect } from "tidings";
-import { agentFor, eventually, NodeProcess, SECRET, tokenFor, within } from "./support.mjs";
+import { agentFor, eventually, NodeProcess, readAll, SECRET, tokenFor, within } from "./support.mjs";
 
 const SETTINGS = `
-  token_keys = [{ name = "web", secret = "${SECRET}", roles = ["chat"] }]
-  roles.chat = { publish = ["chat.{user}"], subscribe = ["chat.{user}"] }`;
+  token_keys = [{ name = "web", secret = "${SECRET}", roles = ["chat"], submit_jobs = true }]
+  roles.chat = { publish = ["chat.{user}"], subscribe = ["chat.{user}"], work = ["chat.{user}"] }`;
 const { webSocket } = await NodeProcess.alone(SETTINGS);
 
 const fail = () => Promise.reject(new Error("the backend is down"));
@@ -22,6 +22,16 @@ suite("tokens", { concurrency: true }, () => {
     assert.equal(agent.nats.getServers().length, 2);
     await assert.rejects(connect({ servers: [webSocket, nodes[1].address] }), { code: "invalid" });
     await assert.rejects(connect({ servers: `${webSocket}/wrong` }), /the path \/nats/);
+  });
+
+  test("a user follows the output of its job", async (t) => {
+    const agent = await agentFor(t, webSocket, { token: tokenFor("bob") });
+    await agent.worker("chat.bob", async (job) => {
+      for (const chunk of "abcdef") await job.write(chunk);
+    });
+    const job = await agent.submit("chat.bob");
+    assert.equal(await within(readAll(job.follow())), "abcdef");
+    assert.equal(await within(readAll(job.follow({ offset: 4 }))), "ef");
   });
 
   test("connect says why it has no valid token", async () => {

@@ -6,6 +6,7 @@
 
 pub(crate) mod assured_options;
 pub(crate) mod audience;
+pub(crate) mod call_drain;
 pub(crate) mod caller;
 pub(crate) mod characters;
 pub(crate) mod job_options;
@@ -15,6 +16,7 @@ pub(crate) mod json_schema;
 pub(crate) mod long_answers;
 pub(crate) mod long_requests;
 pub(crate) mod mailbox_bounds;
+pub(crate) mod name_hint;
 pub(crate) mod publishers;
 pub(crate) mod route;
 pub(crate) mod stream_drain;

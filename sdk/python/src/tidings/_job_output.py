@@ -126,7 +126,7 @@ class JobReader:
             self._current = stream
             self._offset = 0
             self._end = None
-        self._reader = StreamReader(self._streams, stream["stream"], self._offset, self._on_gap)
+        self._reader = StreamReader(self._streams, stream["stream"], self._offset, self._on_gap, self.id)
 
     async def _result(self) -> JobChunk | None:
         """Returns None if the result is empty, because such a chunk would hide the loss of the output."""

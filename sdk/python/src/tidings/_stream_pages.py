@@ -30,14 +30,15 @@ class Page:
 class _Push(Observer):
     """One request to push a stream, on one connection. The node's window of credit bounds the backlog."""
 
-    def __init__(self, connection: Connection, subject: str, offset: int) -> None:
+    def __init__(self, connection: Connection, subject: str, offset: int, **options: str) -> None:
         self._connection = connection
         self._generation = connection.generation
         self._subject = subject
         self._backlog: Backlog[tuple[bytes, str]] = Backlog(connection)
         self._credit = ""
         self._has_ended = False
-        self._reply = connection.begin_request(subject, encode({"push": True, "from": offset}), b"", self._receive)
+        request = encode({"push": True, "from": offset, **options})
+        self._reply = connection.begin_request(subject, request, b"", self._receive)
         connection.observers[self] = None
 
     async def next(self) -> Page:
@@ -82,9 +83,13 @@ class _Push(Observer):
 class Pages:
     """The pages of one stream, across reconnects and outages of the stream's node."""
 
-    def __init__(self, connection: Connection, id: str) -> None:
+    def __init__(self, connection: Connection, id: str, job: str | None) -> None:
         self._connection = connection
         self._subject = f"$TIDINGS.stream.{id}"
+        self._id = id
+        self._job = job
+        self._denial: errors.DeniedError | None = None
+        """Is set once the stream itself is denied. The right to see its job then suffices, but that is slower."""
         self._push: _Push | None = None
 
     async def next(self, offset: int) -> Page:
@@ -94,7 +99,8 @@ class Pages:
                 return await self._push.next()
             except TidingsError as error:
                 self.close()
-                if not isinstance(error, DisconnectedError | UnavailableError):
+                # After a cancelled call, this may be the denial that `_request` handles.
+                if not isinstance(error, DisconnectedError | UnavailableError | errors.DeniedError):
                     raise
         connection = self._connection
         request = functools.partial(self._request, offset)
@@ -118,7 +124,10 @@ class Pages:
         """Returns None while the stream's node is unreachable."""
         connection = self._connection
         await connection.ready_for_request(deadline)
-        self._push = _Push(connection, self._subject, offset)
+        if self._denial:
+            self._push = _Push(connection, f"$TIDINGS.job.stream.{self._job}", offset, stream=self._id)
+        else:
+            self._push = _Push(connection, self._subject, offset)
         try:
             async with asyncio.timeout(connection.timeout + SEARCH_SECONDS):
                 return await self._push.next()
@@ -126,6 +135,11 @@ class Pages:
             self.close()
             if error.code == "unreachable":
                 return None
+            if self._job and not self._denial and isinstance(error, errors.DeniedError):
+                self._denial = error
+                return await self._request(offset, deadline)
+            if self._denial and isinstance(error, errors.InvalidError):
+                raise self._denial from None  # An older node does not understand the request for a job's stream.
             raise
         except TimeoutError:
             self.close()

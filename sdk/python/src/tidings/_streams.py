@@ -28,7 +28,9 @@ class Streams:
 class StreamReader:
     """An async iterator of the chunks of a stream. The node stops sending when you drop the iterator."""
 
-    def __init__(self, streams: Streams, id: str, offset: int, on_gap: GapHandler | None) -> None:
+    def __init__(
+        self, streams: Streams, id: str, offset: int, on_gap: GapHandler | None, job: str | None = None
+    ) -> None:
         if checked_name(id, "stream id").partition(".")[0] in _OTHER_REQUESTS:
             raise InvalidError(f"{id!r} is not a valid stream id")
         self.id = id
@@ -36,7 +38,7 @@ class StreamReader:
         """The offset of the next chunk. Pass it to `follow` to resume later."""
         self._connection = streams.connection
         self._on_gap = on_gap
-        self._pages = Pages(streams.connection, id)
+        self._pages = Pages(streams.connection, id, job)
         self._page = Page(offset, [], None, None)
         self._chunks: deque[bytes] = deque()
         self._lead_in = min(offset, SPLIT_BYTES_MAX) if isinstance(offset, int) and offset > 0 else 0

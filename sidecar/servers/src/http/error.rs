@@ -16,7 +16,7 @@ use crate::common::route::ErrorBody;
 use crate::operations::context::OperationError;
 
 /// An error response.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Error {
     status: StatusCode,
     problem: String,
@@ -39,6 +39,11 @@ impl Error {
     pub(super) fn with_code(self, code: &'static str) -> Self {
         let code = Some(code);
         Self { code, ..self }
+    }
+
+    pub(super) fn with_hint(mut self, hint: &str) -> Self {
+        self.problem += hint;
+        self
     }
 
     /// Creates an error for a request that comes too early.
@@ -172,6 +177,10 @@ impl IntoResponse for Error {
         if let Some(time) = self.retry_after {
             let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
             response.headers_mut().insert(RETRY_AFTER, seconds.into());
+        }
+        if self.status == StatusCode::FORBIDDEN {
+            // The layer that knows the caller's token may add a hint.
+            response.extensions_mut().insert(self);
         }
         response
     }

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::error::{Error, TOKEN_REFUSED};
 use crate::auth::{AcceptedToken, CHECK_INTERVAL, TokenError};
+use crate::common::name_hint::name_hint;
 
 /// The signed token of a request, if it has one.
 #[derive(Default)]
@@ -60,6 +61,11 @@ impl RequestToken {
             .filter(|_| !response.status().is_success())
         {
             return Error::from(cause).into_response();
+        }
+        if let Some(denial) = response.extensions_mut().remove::<Error>()
+            && let Some(hint) = name_hint(&token.login.access)
+        {
+            response = denial.with_hint(&hint).into_response();
         }
         // Without an `Authorization` header, a proxy would take the response for a public one.
         let headers = response.headers_mut();

@@ -127,3 +127,33 @@ async fn user_gets_replies_over_mcp_but_cannot_redirect_them() {
     let (said, _) = tokio::join!(call("request", question), answering);
     assert!(said.contains("sunny"), "{said}");
 }
+
+#[tokio::test]
+async fn denial_says_how_a_name_with_dots_enters_topics() {
+    let server = Server::start().await;
+    let post = async |user: &str, name: &str| {
+        let request = server.http(&format!("POST /v1/topics/ask.{name}"));
+        request.bearer_auth(token_of(user)).send().await.unwrap()
+    };
+    let hint = "ann%2Elee in topics, and ann%252Elee in URLs";
+    let denial = post("ann.lee", "ann.lee").await;
+    assert_eq!(denial.status(), 403);
+    assert!(denial.text().await.unwrap().contains(hint));
+    assert_eq!(post("ann.lee", "ann%252Elee").await.status(), 200);
+    assert!(
+        !post("bob", "ann")
+            .await
+            .text()
+            .await
+            .unwrap()
+            .contains("URL")
+    );
+
+    let mut client = server.connect(&token_of("ann.lee")).await;
+    let answer = request(&mut client, "stream.find.chat.ann.lee.1", "").await;
+    assert!(answer.to_string().contains(hint), "{answer}");
+    let said = client
+        .ask("SUB $TIDINGS.refusals 1\r\nSUB chat.ann.lee.1 2\r\n")
+        .await;
+    assert!(said.concat().contains(hint), "{said:?}");
+}

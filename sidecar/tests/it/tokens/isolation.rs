@@ -204,3 +204,36 @@ async fn limit_of_sessions_counts_all_tokens_of_one_user() {
     assert_eq!(said, "-ERR 'maximum connections exceeded'");
     server.connect(&token_of("bob")).await;
 }
+
+#[tokio::test]
+async fn job_gives_a_user_no_other_output_than_its_own() {
+    let server = Server::start().await;
+    server.configure(|settings| settings["token_keys"][0]["submit_jobs"] = true.into());
+    let (backend, _inbox) = server.session();
+    let mut worker = backend.work(&"ask.*".parse().unwrap(), 2).unwrap();
+    let mut run = async |user: &str| {
+        let submit = server.http(&format!("POST /v1/topics/ask.{user}/jobs"));
+        let response = submit.bearer_auth(token_of(user)).send().await.unwrap();
+        let receipt: Value = response.json().await.unwrap();
+        let job = worker.next().await.unwrap();
+        job.write("secret").unwrap();
+        job.done("").unwrap();
+        let subject = format!("job.stream.{}", receipt["id"].as_str().unwrap());
+        (server.connect(&token_of(user)).await, subject)
+    };
+    let (mut alice, of_alice) = run("alice").await;
+    let (mut eve, of_eve) = run("eve").await;
+    let found = request(&mut alice, &of_alice, "").await;
+    let push = json!({ "push": true, "stream": found["stream"] }).to_string();
+    assert_eq!(request(&mut eve, &of_alice, &push).await["code"], "unknown");
+    for (client, subject, sizes) in [
+        (&mut alice, of_alice, json!([6])),
+        (&mut eve, of_eve, json!([])),
+    ] {
+        request(client, &subject, &push).await;
+        assert_eq!(client.line().await, "", "the first page has no chunks");
+        client.until("MSG _INBOX.r r ").await;
+        let head: Value = serde_json::from_str(&client.line().await).unwrap();
+        assert_eq!(head["sizes"], sizes);
+    }
+}

@@ -13,6 +13,7 @@ use super::jobs::JOB_PREFIX;
 use super::pending_requests::AnswerTarget;
 use super::presence::{self, set_presence};
 use super::streams::follows::CREDIT_PREFIX;
+use super::streams::polls::{self, Read};
 use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to, user_inboxes};
 use crate::common::job_options;
 use crate::gateway::protocol::client_error::ClientError;
@@ -166,6 +167,13 @@ impl Client {
         if let Some(credit) = subject.strip_prefix(CREDIT_PREFIX) {
             self.streams.parts(&self.session).follows.credit(credit);
             return Ok(0);
+        }
+        if let Some(job) = request.strip_prefix("job.stream.")
+            && let Ok(read) = polls::parse::<Read>(payload)
+            && (read.push || read.cancel)
+        {
+            let served = self.follow_attempt(job, read, reply_to(publication)?.as_ref());
+            return self.finish_request(publication, served.map(|()| None));
         }
         if subject.starts_with(JOB_PREFIX) {
             return self.serve_job_request(publication).map(|()| 0);

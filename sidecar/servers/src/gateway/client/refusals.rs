@@ -14,6 +14,7 @@ use super::pending_requests::TooManyRequests;
 use super::streams::follows::TooManyFollows;
 use super::streams::names::TooManyNames;
 use super::{Client, REFUSALS};
+use crate::common::name_hint::name_hint;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Op;
 use crate::gateway::protocol::refusal::{Operation, Refusal};
@@ -28,6 +29,13 @@ impl Client {
         {
             if let Op::Subscribe { sid, .. } = op {
                 refusal.refused_sid = Some((*sid).into());
+            }
+            if refusal.code == "denied"
+                && let Some(hint) = name_hint(self.session.access())
+            {
+                refusal.reason = refusal.to_json()["error"]
+                    .as_str()
+                    .map(|problem| [problem, &hint].concat());
             }
             let reply_to = match op {
                 Op::Publish(publication) => publication.reply,

@@ -8,8 +8,10 @@ use tidings::streams::StreamId;
 use super::Client;
 use super::streams::follows::Pushed;
 use super::streams::polls::{self, Read};
+use super::streams::sources::Source;
 use super::streams::writers::LateAnswer;
 use super::streams::{Parts, StreamEvents};
+use crate::common::name_hint::name_hint;
 use crate::gateway::protocol::refusal::{Operation, Refusal};
 
 impl Client {
@@ -51,7 +53,12 @@ impl Client {
     ) {
         for (reply, outcome) in events.outcomes {
             let Parts { writers, names, .. } = self.streams.parts(&self.session);
-            if let Some(answer) = names.proceed(&self.session, writers, &reply, outcome) {
+            if let Some(mut answer) = names.proceed(&self.session, writers, &reply, outcome) {
+                if answer["code"] == "denied"
+                    && let Value::String(problem) = &mut answer["error"]
+                {
+                    problem.extend(name_hint(self.session.access()));
+                }
                 self.answer_in_full(reply, answer.to_string().into());
             }
         }
@@ -88,11 +95,32 @@ impl Client {
                 .requests
                 .poll_stream(reply, polls::answer(following, read.wait.get()));
         }
+        self.start_follow(Source::stream(following), reply)
+    }
+
+    /// Begins or cancels the follow of a stream that an attempt at this job has written.
+    pub(super) fn follow_attempt(
+        &mut self,
+        job: &str,
+        read: Read,
+        reply: Option<&Topic>,
+    ) -> anyhow::Result<()> {
+        let reply = reply.context("the request needs a reply subject for the answer")?;
+        if read.cancel {
+            self.streams.parts(&self.session).follows.cancel(reply);
+            return Ok(());
+        }
+        let stream = read.stream.context("name the `stream` to push")?;
+        let source = Source::attempt(self.session.jobs(), job.parse()?, stream, read.from);
+        self.start_follow(source, reply)
+    }
+
+    fn start_follow(&mut self, source: Source, reply: &Topic) -> anyhow::Result<()> {
         let tag = self
             .inbox_for(reply)
             .context("subscribe to the reply subject first")?;
         let follows = &mut self.streams.parts(&self.session).follows;
-        Ok(follows.start(following, reply, tag)?)
+        Ok(follows.start(source, reply, tag)?)
     }
 
     fn answer_writers(&mut self) {

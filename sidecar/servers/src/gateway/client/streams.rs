@@ -4,6 +4,7 @@
 pub(super) mod follows;
 pub(super) mod names;
 pub(super) mod polls;
+pub(super) mod sources;
 pub(super) mod writers;
 
 use std::future::poll_fn;

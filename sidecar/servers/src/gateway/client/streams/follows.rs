@@ -9,12 +9,14 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll, unfold};
 use serde::Serialize;
-use tidings::streams::{FollowError, Followed, Following, StreamEnd};
+use serde_json::Value;
+use tidings::streams::StreamEnd;
 use tidings::{Message, Topic};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::polls::{Page, error_answer};
+use super::polls::Page;
+use super::sources::Source;
 
 /// The beginning of the subjects for credit. The number of a follow and a [`Progress`] come after it.
 pub(crate) const CREDIT_PREFIX: &str = "$TIDINGS.credit.";
@@ -60,7 +62,7 @@ type Part = (Vec<u8>, Option<Progress>);
 
 /// Turns one stream into messages.
 struct Reader {
-    following: Following,
+    source: Source,
     consumed: watch::Receiver<Progress>,
     sent_bytes: u64,
     /// The last position for which a message has asked for credit.
@@ -86,7 +88,7 @@ impl Follows {
     /// Begins a follow, in place of any other with this reply subject.
     pub(crate) fn start(
         &mut self,
-        following: Following,
+        source: Source,
         reply: &Topic,
         tag: u64,
     ) -> Result<(), TooManyFollows> {
@@ -99,7 +101,7 @@ impl Follows {
         let number = self.last_number;
         let consumed = watch::Sender::default();
         let reader = Reader {
-            following: following.confirming_manually(),
+            source,
             consumed: consumed.subscribe(),
             sent_bytes: 0,
             asked: Progress::default(),
@@ -190,37 +192,35 @@ impl Reader {
     async fn next(&mut self) -> Option<Part> {
         loop {
             let consumed = *self.consumed.borrow_and_update();
-            self.following.confirm(consumed.offset);
+            self.source.confirm(consumed.offset);
             if self.has_ended && consumed >= self.asked {
                 return None;
             }
             // The stream of a waiting writer keeps its last chunks until they are confirmed.
-            let may_give_up = self.has_ended && !self.following.writer_waits();
+            let may_give_up = self.has_ended && !self.source.writer_waits();
             let has_room = self.sent_bytes.saturating_sub(consumed.bytes) < WINDOW_BYTES;
-            let read = async {
-                match self.sent_bytes {
-                    // The first message tells the client that the stream exists.
-                    0 => self.following.so_far().await,
-                    _ => self.following.next().await.map(Some),
-                }
-            };
+            let read = self.source.page(self.sent_bytes == 0);
             tokio::select! {
                 biased;
                 changed = self.consumed.changed() => changed.ok()?,
                 () = async { sleep(LAST_CREDIT_WAIT).await }, if may_give_up => return None,
-                first = read, if has_room && !self.has_ended => return Some(self.message(first)),
+                page = read, if has_room && !self.has_ended => return Some(self.message(page)),
             }
         }
     }
 
-    fn message(&mut self, first: Result<Option<Followed>, FollowError>) -> Part {
-        let follows_gap = matches!(first, Ok(Some(Followed::Missed { .. })));
-        let Page { from, chunks, end } = match first {
-            Ok(first) => Page::collect(first, &mut self.following),
-            Err(error) => {
+    fn message(&mut self, page: Result<Page, Value>) -> Part {
+        let Page {
+            from,
+            chunks,
+            end,
+            follows_gap,
+        } = match page {
+            Ok(page) => page,
+            Err(answer) => {
                 self.has_ended = true;
                 self.asked = Progress::default();
-                return (error_answer(&error).to_string().into(), None);
+                return (answer.to_string().into(), None);
             }
         };
         let head = Head {
@@ -228,7 +228,7 @@ impl Reader {
             sizes: chunks.iter().map(Bytes::len).collect(),
             end: end.as_ref().map(StreamEnd::name),
             reason: end.as_ref().map_or("", StreamEnd::reason),
-            writer_waits: follows_gap && self.following.writer_waits(),
+            writer_waits: follows_gap && self.source.writer_waits(),
         };
         let mut payload = serde_json::to_vec(&head).expect("texts and numbers always serialise");
         payload.push(b'\n');
@@ -239,11 +239,11 @@ impl Reader {
         self.sent_bytes += cost(&payload);
         // A waiting writer may have no room until this very chunk is confirmed.
         let asks = self.sent_bytes - self.asked.bytes >= WINDOW_BYTES / 4
-            || (!chunks.is_empty() && self.following.writer_waits());
+            || (!chunks.is_empty() && self.source.writer_waits());
         if asks {
             self.asked = Progress {
                 bytes: self.sent_bytes,
-                offset: self.following.offset(),
+                offset: from.saturating_add(chunks.len() as u64),
             };
         }
         (payload, asks.then_some(self.asked))

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tidings::config::Time;
-use tidings::streams::{FollowError, Followed, Following, StreamEnd};
+use tidings::streams::{FollowError, Followed, Following, StreamEnd, StreamId};
 use tokio::time::timeout;
 
 /// The payload of a request to read from a stream.
@@ -23,13 +23,17 @@ pub(crate) struct Read {
     pub(crate) push: bool,
     /// Ends the follow that has the same reply subject.
     pub(crate) cancel: bool,
+    /// The stream to push, if the subject names a job.
+    pub(crate) stream: Option<StreamId>,
 }
 
 /// The consecutive chunks of one message.
+#[derive(Default)]
 pub(super) struct Page {
     pub(super) from: u64,
     pub(super) chunks: Vec<Bytes>,
     pub(super) end: Option<StreamEnd>,
+    pub(super) follows_gap: bool,
 }
 
 /// Parses the options of a request, whose payload may be empty.
@@ -47,6 +51,7 @@ impl Default for Read {
             wait: Time::of_ms::<5_000>(),
             push: false,
             cancel: false,
+            stream: None,
         }
     }
 }
@@ -54,6 +59,7 @@ impl Default for Read {
 impl Page {
     /// Collects the item that was just read and all others that are at hand.
     pub(super) fn collect(mut next: Option<Followed>, following: &mut Following) -> Self {
+        let follows_gap = matches!(next, Some(Followed::Missed { .. }));
         let mut from = None;
         let mut chunks = Vec::new();
         let end = loop {
@@ -72,6 +78,7 @@ impl Page {
             from: from.unwrap_or(following.offset()),
             chunks,
             end,
+            follows_gap,
         }
     }
 }
@@ -79,7 +86,9 @@ impl Page {
 /// Answers a poll. The answer may get lost, so only the next poll confirms its chunks.
 pub(crate) async fn answer(following: Following, wait: Duration) -> Value {
     let mut following = following.confirming_manually();
-    let Page { from, chunks, end } = match timeout(wait, following.next()).await.ok().transpose() {
+    let Page {
+        from, chunks, end, ..
+    } = match timeout(wait, following.next()).await.ok().transpose() {
         Ok(first) => Page::collect(first, &mut following),
         Err(error) => return error_answer(&error),
     };
