@@ -12,6 +12,7 @@ import {
 import { Barrier } from "./barrier.js";
 import { type Claim, type ClaimOptions, Claims } from "./claims.js";
 import { Connection } from "./connection.js";
+import { Detours } from "./detours.js";
 import type { ConnectOptions } from "./dial.js";
 import {
   type AgentInfo,
@@ -85,6 +86,7 @@ export class Agent implements AsyncDisposable {
   readonly #connection: Connection;
   readonly #barrier: Barrier;
   readonly #claims: Claims;
+  readonly #detours: Detours;
   readonly #directory: Directory;
   readonly #streamReaders: StreamReaders;
   readonly #runningJobs: RunningJobs;
@@ -95,6 +97,7 @@ export class Agent implements AsyncDisposable {
     this.#connection = connection;
     this.#barrier = new Barrier(connection.requests);
     this.#claims = new Claims(connection, this.#barrier);
+    this.#detours = new Detours(connection);
     this.#directory = new Directory(connection.requests);
     this.#streamReaders = new StreamReaders(connection);
     this.#runningJobs = new RunningJobs(connection);
@@ -200,7 +203,7 @@ export class Agent implements AsyncDisposable {
 
   /** Opens a stream for writing. */
   stream(options: StreamOptions = {}): Promise<StreamWriter> {
-    return StreamWriter.open(this.#connection, options);
+    return StreamWriter.open(this.#connection.requests, this.#detours, options);
   }
 
   /**

@@ -38,7 +38,7 @@ export class Connection implements Observer {
   readonly answerOn: string[];
   /** Equal for the agents that have connected to the same nodes with the same name and credentials. */
   readonly login: string;
-  readonly #onGap: GapHandler | undefined;
+  readonly #options: ConnectOptions;
   /** A listener with metadata has no subscription while the link is down. */
   readonly #listeners = new Map<Listener, nats.Subscription | undefined>();
   /** The listeners that go on without their metadata if a node refuses it. */
@@ -54,12 +54,12 @@ export class Connection implements Observer {
   #unreported: unknown;
   #closing: Promise<void> | undefined;
 
-  static async open(options: ConnectOptions): Promise<Connection> {
+  static async open(options: ConnectOptions, server?: nats.Server): Promise<Connection> {
     const { token } = options;
     const tokens = typeof token === "function" ? new Tokens(token) : undefined;
     // An empty token overrides the one in the environment.
     const login = typeof token === "function" ? { ...(await tokens?.prepare(options.timeout)), token: "" } : { token };
-    const connection = new Connection(await dial({ ...options, ...login }), options);
+    const connection = new Connection(await dial({ ...options, ...login }, server), options);
     void tokens?.maintain(connection.link, connection.requests);
     try {
       await connection.requests.ping({});
@@ -72,7 +72,7 @@ export class Connection implements Observer {
 
   private constructor(client: nats.NatsConnection, options: ConnectOptions) {
     this.link = new Link(client, options.reconnect ?? true, () => this.requests.hasOpen);
-    this.#onGap = options.onGap;
+    this.#options = { ...options };
     this.requests = new Requests(this.link, nats.createInbox(options.inboxPrefix), options.timeout);
     this.answerOn = [options.answerOn ?? "_INBOX."].flat();
     this.login = JSON.stringify([options.servers, options.name, options.scope, options.user, options.token]);
@@ -85,6 +85,17 @@ export class Connection implements Observer {
     if (options.senders ?? true) subscribe("$TIDINGS.senders", () => {});
     subscribe(GAPS, (message) => this.#routeLoss(message.json()));
     subscribe(`${this.requests.inbox}*`, (message) => this.requests.receive(message));
+  }
+
+  /** Connects to one of the known servers with the same login. That connection does not reconnect. */
+  openSibling(server: nats.Server): Promise<Connection> {
+    const single = { reconnect: false, waitOnFirstConnect: false, reconnectToServer: undefined, start: false };
+    const options = { ...this.#options, ...single };
+    const { info } = this.link.client;
+    // As after a reconnect, an announced IP address is verified with the name of the node that has announced it.
+    if (server.tlsName && options.tls !== null && (info?.tls_required || info?.tls_available))
+      options.tls = Object.assign({ servername: server.tlsName }, options.tls);
+    return Connection.open(options, server);
   }
 
   /** Returns a reply subject that the subscription for requests does not cover. */
@@ -201,11 +212,11 @@ export class Connection implements Observer {
   }
 
   handlesGaps(handler: GapHandler | undefined): boolean {
-    return Boolean(handler ?? this.#onGap);
+    return Boolean(handler ?? this.#options.onGap);
   }
 
   reportGap(handler: GapHandler | undefined, gap: Omit<Gap, "kind">): void {
-    reportGap(handler ?? this.#onGap, gap);
+    reportGap(handler ?? this.#options.onGap, gap);
   }
 
   /** Only the first call raises the errors of the last flush. */

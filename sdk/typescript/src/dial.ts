@@ -1,4 +1,4 @@
-/** Makes the first connection to a node. */
+/** Makes a new connection to a node. */
 
 import * as nats from "@nats-io/transport-node";
 import { DeniedError, describe, disconnected, invalid, TidingsError, UnavailableError } from "./errors.js";
@@ -46,7 +46,8 @@ const DEFAULTS = {
   pingInterval: 10_000,
 } satisfies nats.NodeConnectionOptions;
 
-export async function dial(options: DialOptions): Promise<nats.NatsConnection> {
+/** A `server` replaces the addresses in the options, but their credentials and their demand for TLS still apply. */
+export async function dial(options: DialOptions, server?: nats.Server): Promise<nats.NatsConnection> {
   const addresses = parseAddresses(options.servers ?? (environment("TIDINGS_SERVER") || DEFAULT_PORT));
   const given = Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
   const settings: nats.NodeConnectionOptions = {
@@ -55,9 +56,11 @@ export async function dial(options: DialOptions): Promise<nats.NatsConnection> {
     ...credentials(options, addresses),
     timeout: Math.min(options.timeout ?? ATTEMPT_MS, ATTEMPT_MS),
   };
+  if (addresses.some((address) => address.protocol === "tls:")) settings.tls ??= {};
+  const targets = server ? [parseAddress(server.src)] : addresses;
   const connecting = addresses.some(isWebSocket)
-    ? connectByWebSocket(addresses, settings)
-    : connectByTcp(addresses, settings, options.start);
+    ? connectByWebSocket(targets, settings)
+    : connectByTcp(targets, settings, options.start);
   const client = await connecting.catch((error) => Promise.reject(explain(error, addresses)));
   if (!(client.info && "tidings_stream_push" in client.info)) {
     await client.close();

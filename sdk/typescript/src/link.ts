@@ -40,6 +40,8 @@ export class Link {
   #node: string;
   #isUp = true;
   #isReady = true;
+  /** A node announces its drain only once, and its later descriptions of itself omit it. */
+  #isDrainAnnounced = false;
   #wakeMove: (() => void) | undefined;
   #closeCause: Error | undefined;
   #failure: TidingsError | undefined;
@@ -74,6 +76,20 @@ export class Link {
   /** Whether new operations may begin. They wait while the agent moves or restores a connection. */
   get isReady(): boolean {
     return this.#isReady;
+  }
+
+  /** Whether the end of the connection would interrupt work. */
+  get isBusy(): boolean {
+    return [...this.observers].some((observer) => observer.isBusy?.());
+  }
+
+  get isDraining(): boolean {
+    return this.#isDrainAnnounced || Boolean(this.client.info?.ldm);
+  }
+
+  /** Whether the agent should leave its draining node, but has not begun to move. */
+  get isLingering(): boolean {
+    return this.#mayReconnect && this.#isReady && this.isDraining;
   }
 
   /** The number of messages that were posted on this connection, and that no flush has confirmed. */
@@ -152,6 +168,7 @@ export class Link {
 
   async #followStatus(): Promise<TidingsError | undefined> {
     for await (const { type } of this.client.status()) {
+      if (type === "ldm" || type === "disconnect") this.#isDrainAnnounced = type === "ldm";
       if (type === "disconnect" && this.#isUp) this.#goDown();
       else if (type === "reconnect" && !this.#isUp) void this.#restore();
       else if (type === "ldm" && this.#isReady) void this.#move();
@@ -192,7 +209,7 @@ export class Link {
     this.#isReady = true;
     for (const operation of this.#waiting) operation();
     this.#waiting.clear();
-    if (this.client.info?.ldm) void this.#move();
+    if (this.isDraining) void this.#move();
   }
 
   /** Leaves a draining node as soon as that interrupts nothing. In the end, the node closes the connection itself. */
@@ -203,7 +220,7 @@ export class Link {
       while (this.#isUp && this.#epoch === epoch && condition()) await pause();
       return this.#isUp && this.#epoch === epoch;
     };
-    const isBusy = () => [...this.observers].some((observer) => observer.isBusy?.());
+    const isBusy = () => this.isBusy;
     if (!this.#mayReconnect || this.client.getServers().length < 2) return;
     if (!(await waitWhile(isBusy)) || !this.#isReady) return;
     this.#isReady = false;

@@ -35,7 +35,7 @@ export async function waitForName<T>(
   requests: Requests,
   { name, notYet }: { name: string; notYet: string },
   { wait = 0, timeout = requests.timeout, signal }: Omit<FindStreamOptions, "after">,
-  ask: (wait: string | undefined, options: CallOptions) => Promise<T>,
+  ask: (wait: string | undefined, options: { timeout: number; signal: AbortSignal }) => Promise<T>,
 ): Promise<T> {
   if (typeof wait !== "number" || !(wait >= 0)) throw invalid(`wait must be a number of milliseconds, not ${wait}`);
   const deadline = performance.now() + wait;

@@ -2,11 +2,12 @@
 
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
+import type { Detours } from "./detours.js";
 import { ChunkEncoder, encode, type Encoded } from "./encoding.js";
 import * as errors from "./errors.js";
 import { describe, invalid, StreamFailedError, TidingsError } from "./errors.js";
 import type { Observer } from "./link.js";
-import { parseAnswer } from "./requests.js";
+import { parseAnswer, type Requests } from "./requests.js";
 import { FEATURE, waitForName } from "./stream-names.js";
 import { abortable, type CallOptions, Turns } from "./waiting.js";
 import { checked, duration } from "./wire.js";
@@ -50,22 +51,24 @@ export class StreamWriter implements AsyncDisposable {
   #hasEnded = false;
 
   /** @internal */
-  static async open(connection: Connection, options: StreamOptions): Promise<StreamWriter> {
+  static async open(requests: Requests, detours: Detours, options: StreamOptions): Promise<StreamWriter> {
     const { name, once, timeout, signal, waitForReader } = options;
-    const { requests } = connection;
     signal?.throwIfAborted();
     const request = waitForReader ? { wait_for_reader: waitForReader === true || duration(waitForReader) } : undefined;
     if (name === undefined) {
       if (once || options.wait) throw invalid("the options wait and once need a name for the stream");
-      const opening = requests
-        .query<Opened>(OPEN, encode(request), { timeout })
-        .then((answer) => new StreamWriter(connection, answer));
+      const opening = requests.repeat(OPEN, { timeout }, async (signal) => {
+        const connection = await detours.choose(signal);
+        const answer = await connection.requests.call<Opened>(OPEN, encode(request), { timeout, signal });
+        return new StreamWriter(connection, answer);
+      });
       return failIfLate(opening, signal);
     }
     const subject = `${OPEN}.${checked(name, "stream name")}`;
     return waitForName(requests, { name, notYet: "taken" }, options, async (wait, { signal }) => {
+      const connection = await detours.choose(signal);
       // A request that waited for the link would take the name even if the caller had given up by then.
-      while (!connection.link.isReady) await requests.ping({ signal });
+      while (!connection.link.isReady) await connection.requests.ping({ signal });
       const payload = encode({ ...request, wait, once: once || undefined });
       return failIfLate(StreamWriter.#openNamed(connection, subject, payload), signal);
     });

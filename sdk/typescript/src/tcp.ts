@@ -11,7 +11,6 @@ export async function connectByTcp(
   start: boolean | undefined,
 ): Promise<nats.NatsConnection> {
   const settings = { ...options, servers: addresses.map((address) => address.host) };
-  if (addresses.some((address) => address.protocol === "tls:")) settings.tls ??= {};
   if (settings.tls) settings.tls = Object.assign({ checkServerIdentity }, settings.tls);
   const local = start ? addresses.find(({ hostname }) => isLocal(hostname)) : undefined;
   const client = await nats.connect(settings).catch(async (cause) => {

@@ -19,6 +19,7 @@ from ._chunks import Chunk
 from ._claimants import ClaimInfo
 from ._claims import Claim, Claims
 from ._connection import Connection, Deadlines
+from ._detours import Detours
 from ._gaps import GapHandler
 from ._headers import encode_headers
 from ._jobs import JobChanges, JobHandle, JobInfo, JobState, SubmittedJob
@@ -77,6 +78,7 @@ class Agent:
         self._on_gap = on_gap
         self._subscriptions = Subscriptions(connection)
         self._claims = Claims(self._subscriptions, on_gap)
+        self._detours = Detours(connection)
         self._directory = Directory(connection)
         self._streams = Streams(connection, on_gap)
         self._workers = Workers(connection)
@@ -284,7 +286,7 @@ class Agent:
         With `wait_for_reader`, `write` waits instead of displacing unread chunks, so the stream can have any size.
         It fails the stream if no reader advances for five minutes, or for this many seconds.
         """
-        return Opening(open_stream(self._connection, name, wait, once, wait_for_reader, timeout))
+        return Opening(open_stream(self._detours, name, wait, once, wait_for_reader, timeout))
 
     def follow(self, id: str, offset: int = 0, *, on_gap: GapHandler | None = None) -> StreamReader:
         """Reads a stream from any node, beginning after `offset` chunks.

@@ -161,6 +161,16 @@ class Connection:
     def is_ready(self) -> bool:
         return self._is_up and self.link.session.unsent_bytes < UNSENT_BYTES_MAX
 
+    @property
+    def is_lingering(self) -> bool:
+        """Whether the agent should leave its draining node, but has not begun to move."""
+        return self._is_up and self.link.dialer.options.allow_reconnect and self.link.session.is_draining
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request is open. The request that opens a stream lasts as long as the stream."""
+        return not self._requests
+
     def deadline(self, timeout: float | None = None) -> float:
         """Every call that waits for the node begins here, so this also checks the caller."""
         self.check_caller()

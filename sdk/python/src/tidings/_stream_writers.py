@@ -10,6 +10,7 @@ from typing import Any, Self
 
 from . import _stream_names, errors
 from ._connection import Connection, Observer, refusal_in
+from ._detours import Detours
 from ._wire import duration, encode
 from .errors import ClaimLostError, DisconnectedError, InvalidError, StreamFailedError, StreamStoppedError, TidingsError
 
@@ -198,7 +199,7 @@ class _WaitingWriter(StreamWriter):
 
 
 async def open_stream(
-    connection: Connection,
+    detours: Detours,
     name: str | None,
     wait: bool | float,
     once: bool,
@@ -211,6 +212,9 @@ async def open_stream(
         options["wait_for_reader"] = wait_for_reader is True or duration(wait_for_reader)
 
     async def request(deadline: float, **naming: object) -> StreamWriter:
+        connection = await detours.choose(deadline)
+        if name is not None:
+            await connection.ready_for_feature(_stream_names.FEATURE, deadline)
         await connection.ready_for_request(deadline)
         stream = await _OpenStream(connection, subject, encode(options | naming)).granted(deadline)
         return (_WaitingWriter if wait_for_reader else StreamWriter)(stream)
@@ -219,7 +223,7 @@ async def open_stream(
         return await request(deadline, wait=wait, once=once)
 
     if name is not None:
-        return await _stream_names.waiting(connection, request_name, errors.ClaimTakenError, wait, timeout)
+        return await _stream_names.waiting(detours.main, request_name, errors.ClaimTakenError, wait, timeout)
     if wait or once:
         raise InvalidError("`wait` and `once` concern the name of a stream, so give it a `name`")
-    return await connection.repeating(request, connection.deadline(timeout))
+    return await detours.main.repeating(request, detours.main.deadline(timeout))

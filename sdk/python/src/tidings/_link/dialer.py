@@ -1,12 +1,14 @@
 """Opens sessions: it chooses a node, connects and logs in. It starts a node if it may, and explains failures."""
 
 import asyncio
+import copy
+import dataclasses
 import json
 import os
 import ssl
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Self
 
 from nats import errors
 from nats.aio import client
@@ -51,6 +53,18 @@ class Dialer:
         self._local = next((address.local for address in addresses if address.local), None)
         self._start = start
         self._needs_tls = bool(self.options.tls or self.options.tls_handshake_first)
+
+    def for_other_nodes(self) -> Self:
+        """Returns a dialer for a single session with the same login, about which the application is not called back."""
+        other = copy.copy(self)
+        callbacks: dict[str, Any] = {name: None for name in vars(self.options) if name.endswith("_cb")}
+        other.options = dataclasses.replace(self.options, allow_reconnect=False, **callbacks)
+        # The present address stays as the last choice, because it may belong to a load balancer.
+        servers = Servers(self.servers)
+        servers.arrange(self.server, shuffles=not self.options.dont_randomize)
+        other.servers = Servers(map(copy.copy, servers))
+        other._start = False
+        return other
 
     async def dial(self, on_error: ErrorHandler) -> Session:
         """Opens the first session. Tries the addresses in their order, twice and without a pause."""

@@ -41,6 +41,8 @@ class Session(asyncio.Protocol):
         self.handler: Handler | None = None
         self.info: dict[str, Any] = {}
         """The node's latest description of itself."""
+        self.is_draining = False
+        """A node announces its drain only once, and its later descriptions omit it."""
         self.max_payload = 0
         """The limit in the greeting. Later descriptions have that of the role, which may rise without notice."""
         self.error: Exception | None = None
@@ -210,6 +212,7 @@ class Session(asyncio.Protocol):
                 self.write(b"PONG\r\n")
             case (b"INFO", _, fields) if fields.startswith(b"{"):
                 self.info = json.loads(fields)
+                self.is_draining |= bool(self.info.get("ldm"))
                 self.max_payload = self.max_payload or self.info.get("max_payload", 0)
                 self._has_greeting.set()
                 if self.handler:
