@@ -6,6 +6,7 @@
 import asyncio
 import contextlib
 import json
+import os
 import random
 import re
 import signal
@@ -19,7 +20,7 @@ from subprocess import DEVNULL, PIPE, Popen
 from typing import Any
 
 from mcp import StdioServerParameters
-from mcp.client import Client
+from mcp.client import Client, session
 
 TIDINGS, INSTALLED = sys.argv[1:3]
 PROGRAMS = f"{INSTALLED}/node_modules/.bin"
@@ -27,6 +28,8 @@ EVERYTHING = [f"{PROGRAMS}/mcp-server-everything"]
 PUPPET = [sys.executable, "-S", str(Path(__file__).with_name("puppet.py"))]
 NOTES = [sys.executable, str(Path(__file__).with_name("notes.py"))]
 
+# On a loaded machine, a server may start so slowly that the client would fall back to a 2025 revision.
+session.DISCOVER_TIMEOUT_SECONDS = 120
 cleanup = contextlib.ExitStack()
 
 
@@ -84,6 +87,9 @@ class Machine:
     def use(self, name: str) -> list[str]:
         until(f"{name} is shared", lambda: f"\n{name} " in run(*self.tidings, "mcp", "list", self.http))
         return [*self.tidings, "mcp", "use", name, self.server]
+
+    def url(self, name: str) -> str:
+        return f"http://127.0.0.1:{self.http.removeprefix('--http=')}/mcp/{name}"
 
 
 class Host:
@@ -146,6 +152,7 @@ def servers() -> None:
     for name, server in {"everything": EVERYTHING, "filesystem": files}.items():
         gpu.share(name, server)
         compare(name, server, laptop.use(name))
+        compare(name, server, laptop.url(name))
 
     gpu.share("confined", files, "--no-roots")
     host = Host(laptop.use("confined"), roots={})
@@ -213,6 +220,26 @@ def nat() -> None:
     assert host.result() == [pid, "x" * 3_000_000]
 
 
+async def call_around_sleeps(command: list[str], gpu: list[int], laptop: list[int]) -> None:
+    with tempfile.NamedTemporaryFile("r") as caller:
+        arguments = ["-c", 'echo $$ >"$0"; exec "$@"', caller.name, *command]
+        async with Client(StdioServerParameters(command="sh", args=arguments), mode="legacy") as client:
+            before = await client.call_tool("echo", {"text": ""})
+            for machine in ([*laptop, int(caller.read())], gpu):
+                for pid in machine:
+                    os.kill(pid, signal.SIGSTOP)
+                await asyncio.sleep(70)
+                for pid in machine:
+                    os.kill(pid, signal.SIGCONT)
+                assert await client.call_tool("echo", {"text": ""}) == before
+
+
+def sleep() -> None:
+    gpu, laptop = two_nodes()
+    sharer = gpu.share("puppet", PUPPET)
+    asyncio.run(call_around_sleeps(laptop.use("puppet"), [gpu.node.pid, sharer.pid], [laptop.node.pid]))
+
+
 def is_running(pid: str) -> bool:
     with contextlib.suppress(OSError):
         return ") Z" not in Path(f"/proc/{pid}/stat").read_text()
@@ -256,7 +283,7 @@ def latency() -> None:
 
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit("out of time"))
-parts = {part.__name__: part for part in (servers, nat, churn, latency)}
+parts = {part.__name__: part for part in (servers, nat, sleep, churn, latency)}
 for name in sys.argv[3:] or parts:
     with cleanup:
         parts[name]()

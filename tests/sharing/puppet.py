@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 
 def call(tool: str, text: str) -> str:
@@ -19,6 +20,11 @@ def call(tool: str, text: str) -> str:
             return str(subprocess.Popen(["sleep", "600"]).pid)
         case "hang":
             time.sleep(600)
+        case "wait":
+            while not Path(text).exists():
+                time.sleep(0.05)
+        case "line":
+            return line
         case "print":
             print(text)
         case "exit":
@@ -37,6 +43,11 @@ for line in sys.stdin:
         case "notifications/initialized":
             assert not is_initialized
             is_initialized = True
+        case "tools/list" if len(sys.argv) > 1:
+            # Each argument is a page of tools.
+            page = int(request.get("params", {}).get("cursor", 1))
+            tools = [{"name": name, "inputSchema": {"type": "object"}} for name in sys.argv[page].split()]
+            result = {"tools": tools} | ({"nextCursor": str(page + 1)} if sys.argv[page + 1 :] else {})
         case "tools/list":
             result = {"tools": [{"name": "echo", "inputSchema": {"type": "object"}}]}
         case "tools/call":

@@ -14,10 +14,15 @@ pub(super) fn deserialize_publish<'de, D: Deserializer<'de>>(
     let rules: Rules<Pattern> = short_rules::deserialize(deserializer)?;
     let allowed = rules.allow.as_ref();
     for entry in allowed.into_iter().flatten().chain(&rules.deny) {
+        // An allowed entry with a wildcard for the name can still have an effect on other servers.
+        let defeats = match rules.deny.contains(entry) {
+            true => Pattern::overlaps,
+            false => Pattern::covers,
+        };
         let tokens: Vec<_> = entry.as_str().split('.').collect();
         if let ["mcp-share", name, "tool", _, ..] = tokens[..]
             && let Ok(sharers) = Pattern::parse(&format!("mcp-share.{name}.sharer.*"))
-            && allowed.is_none_or(|allowed| allowed.iter().any(|rule| rule.overlaps(&sharers)))
+            && allowed.is_none_or(|allowed| allowed.iter().any(|rule| defeats(rule, &sharers)))
         {
             return Err(D::Error::custom(format!(
                 "`{entry}` would have no effect, because `publish` also allows `{sharers}`, and so \
@@ -35,7 +40,7 @@ mod tests {
     #[test]
     fn role_cannot_both_name_tools_and_allow_all_of_them() {
         for (publish, is_valid) in [
-            (r#"["mcp-share.a.tool.x", "mcp-share.b.sharer.*"]"#, true),
+            (r#"["mcp-share.*.tool.x", "mcp-share.b.sharer.*"]"#, true),
             (r#"["mcp-share.a.tool.x", "mcp-share.a.sharer.*"]"#, false),
             (r#"["mcp-share.*.tool.x", ">"]"#, false),
             (r#"{"deny": ["mcp-share.a.tool.x"]}"#, false),

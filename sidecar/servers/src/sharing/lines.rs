@@ -7,11 +7,12 @@ use memchr::memchr;
 use serde_json::value::RawValue;
 
 use super::rpc::{INTERNAL_ERROR, REQUESTS_MAX, Rpc};
+use crate::mcp_json::Envelope;
 
 #[derive(Debug)]
 pub enum Line {
     Message(Rpc),
-    /// The request was too large, and its sender must get this response.
+    /// The request was too large or unreadable, and its sender must get this response.
     Refused(Rpc),
     /// The beginning of a line that is not JSON-RPC.
     Other(String),
@@ -42,6 +43,10 @@ impl Lines {
             bytes = &bytes[end + 1..];
         }
         self.extend(bytes);
+    }
+
+    pub(super) fn partial_bytes(&self) -> usize {
+        self.partial.len()
     }
 
     pub fn pop(&mut self) -> Option<Line> {
@@ -80,8 +85,24 @@ impl Lines {
 fn parse(text: String) -> Line {
     match Rpc::parse(text) {
         Ok(message) => Line::Message(message),
-        Err(text) => Line::Other(text.chars().take(200).collect()),
+        Err(text) => answer_unreadable(&text)
+            .unwrap_or_else(|| Line::Other(text.chars().take(200).collect())),
     }
+}
+
+/// Fails the request to which a broken message belongs, because its sender would wait for ever.
+fn answer_unreadable(text: &str) -> Option<Line> {
+    let envelope = Envelope::read(text.as_bytes());
+    let id = envelope.id.filter(|_| envelope.is_json_rpc)?;
+    if !envelope.is_response {
+        return Some(Line::Refused(Rpc::refusal(text)));
+    }
+    let id = serde_json::from_str(id.get()).ok()?;
+    Some(Line::Message(Rpc::error(
+        &id,
+        INTERNAL_ERROR,
+        "the response is not valid JSON",
+    )))
 }
 
 impl Outline {

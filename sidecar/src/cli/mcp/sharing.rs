@@ -14,6 +14,5 @@ mod multiplexer;
 mod pipe;
 mod process;
 pub(crate) mod sharer;
-mod sharer_log;
 
-use tidings_servers::sharing::{channel, conversation, lines, revision, roster, rpc};
+use tidings_servers::sharing::{channel, lines, roster, rpc, wire};

@@ -55,6 +55,10 @@ const CLAIMS: &[(&str, &str)] = &[
         "+subscribe:mcp-share.files.caller.1 +publish:mcp-share.files.sharer.1 -subscribe:mcp-share.files.sharer.1 -publish:mcp-share.db.sharer.1 -drain",
     ),
     (
+        "mcp-sharing.md readers",
+        "+subscribe:mcp-share.files.caller.1 +publish:mcp-share.files.tool.read_text_file -publish:mcp-share.files.tool.write_file -publish:mcp-share.db.sharer.1 -drain",
+    ),
+    (
         "adapters.md web",
         "+publish:socket-io.a +subscribe:socket-io.a +work:resumable-stream.a -publish:a -drain",
     ),

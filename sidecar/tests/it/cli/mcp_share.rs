@@ -96,10 +96,7 @@ impl Host {
     #[track_caller]
     fn fails_with(&self, cause: &str) {
         let error = self.response()["error"].to_string();
-        assert!(
-            error.contains(cause) && !error.contains("secret"),
-            "{error}"
-        );
+        assert!(error.contains(cause), "{error}");
     }
 }
 
@@ -159,7 +156,7 @@ fn early_host_gets_its_tools_and_outlives_its_sharer_without_a_repeated_call() {
     let node = Node::start(&[]);
     let host = Host::start(&node);
     let tools = || host.ask("tools/list", &json!({})).response()["result"]["tools"].take();
-    assert_eq!(tools(), json!([]));
+    assert_eq!(tools()[0]["name"], "server_unavailable");
     let first = share(mcp(&node, "share"), &[OPEN]);
     assert_eq!(host.next()["method"], "notifications/tools/list_changed");
     assert_eq!(tools()[0]["name"], "echo");
@@ -200,13 +197,11 @@ fn failures_of_a_shared_server_name_their_cause() {
     let is_failing = || printed(&["mcp", "list", "--http", &node.http]).contains("failing");
     until("the list shows the failure", is_failing);
     drop(broken);
-    let sharer = share(mcp(&node, "share"), &[OPEN]);
+    let _sharer = share(mcp(&node, "share"), &[OPEN, "--skip-other-output"]);
     let host = Host::start(&node);
     let group = host.call("child", "").result();
     host.call("exit", "").fails_with("exit status: 3");
     until_gone(&group);
-    host.call("print", "secret").fails_with("not JSON-RPC");
-    sharer.says("secret");
     host.call("large", &(65 << 20).to_string())
         .fails_with("64 MiB");
     let large = "ä".repeat(1 << 20);

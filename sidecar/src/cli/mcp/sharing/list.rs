@@ -41,12 +41,14 @@ fn sharers_of(agent: &AgentAnswer) -> impl Iterator<Item = Sharer<'_>> {
         let (name, SHARER, _) = parse_topic(subscription.topic.as_str())? else {
             return None;
         };
+        let mut load: Load = serde_json::from_str(subscription.metadata.as_json()).ok()?;
+        load.sessions_max = load.limit.take().unwrap_or(load.sessions_max);
         Some(Sharer {
             name,
             node: &agent.node,
             identity: agent.identity.as_deref(),
             scope: &agent.scope,
-            load: serde_json::from_str(subscription.metadata.as_json()).ok()?,
+            load,
         })
     })
 }
@@ -57,16 +59,19 @@ fn cells(sharer: &Sharer<'_>) -> Vec<String> {
         sessions_max,
         shared,
         failing,
+        stopping,
+        ..
     } = sharer.load;
     let process = if shared { "shared" } else { "per session" };
-    let state = if failing { ", failing" } else { "" };
+    let failing = if failing { ", failing" } else { "" };
+    let stopping = if stopping { ", stopping" } else { "" };
     vec![
         sharer.name.to_owned(),
         sharer.node.to_string(),
         or_dash(sharer.identity),
         sharer.scope.to_string(),
         format!("{sessions}/{sessions_max}"),
-        format!("{process}{state}"),
+        format!("{process}{failing}{stopping}"),
     ]
 }
 

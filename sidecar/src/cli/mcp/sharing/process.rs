@@ -1,7 +1,6 @@
 //! The process of a shared server.
 
 use std::ffi::OsString;
-use std::io;
 use std::path::Path;
 use std::process::Stdio;
 use std::task::{Context, Poll};
@@ -36,7 +35,8 @@ pub(super) enum Output {
 }
 
 impl Process {
-    pub(super) fn spawn(words: &[OsString]) -> io::Result<Self> {
+    /// A process that serves only one caller finds its identity, role and node in the environment.
+    pub(super) fn spawn(words: &[OsString], caller: Option<[&str; 3]>) -> Result<Self, String> {
         let mut command = Command::new(&words[0]);
         command
             .args(&words[1..])
@@ -46,7 +46,15 @@ impl Process {
         for name in ["TOKEN", "USER", "PASSWORD", "SERVER", "HTTP_SERVER"] {
             command.env_remove(format!("TIDINGS_{name}"));
         }
-        let mut group = ProcessGroup::spawn_watched(&mut command)?;
+        for (index, name) in ["IDENTITY", "ROLE", "NODE"].iter().enumerate() {
+            let name = format!("TIDINGS_SENDER_{name}");
+            match caller {
+                Some(values) => command.env(name, values[index]),
+                None => command.env_remove(name),
+            };
+        }
+        let mut group = ProcessGroup::spawn_watched(&mut command)
+            .map_err(|error| format!("cannot start the server: {error}"))?;
         let stdout = group.leader.stdout.take().expect("it is piped");
         let stdin = group.leader.stdin.take().expect("it is piped");
         let stop = CancellationToken::new();

@@ -1,28 +1,42 @@
 //! `tidings mcp share`: admits sessions, and joins them with the processes of the server.
+//!
+//! Each [`session`] decides what may pass between its caller and the server. A process is never
+//! replaced within a session, because the end of the session tells the caller that its state is lost.
+
+mod common;
+mod health;
+mod inspection;
+mod log;
+mod options;
+mod session;
+mod tools;
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::future::poll_fn;
 use std::path::Path;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use anyhow::ensure;
-use clap::{Args, value_parser};
+use clap::Args;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tidings_servers::api::McpAgentName;
 use tokio::time::Instant;
 
-use super::channel::{Channel, Frame, Kind, SILENCE_MAX};
+use self::common::Common;
+use self::health::{Health, OVERDUE_AFTER};
+use self::log::{log, log_session};
+use self::options::Options;
+use self::session::{Session, is_work};
+use super::channel::{Frame, Kind};
 use super::endpoint::{EVERYBODY, Endpoint, Event, Remote, UNVERIFIED};
-use super::lines::{LINE_BYTES_MAX, Line};
+use super::lines::LINE_BYTES_MAX;
 use super::multiplexer::Multiplexer;
-use super::process::{self, Output, Process};
-use super::revision::CAPABILITIES;
+use super::process::{self, Output};
 use super::roster::Load;
-use super::rpc::{METHOD_NOT_FOUND, Rpc};
-use super::sharer_log::{log, log_session};
+use super::rpc::REQUESTS_MAX;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::signals::StopSignals;
 
@@ -41,44 +55,19 @@ pub(crate) struct ShareArgs {
     client: ClientArgs,
 }
 
-#[derive(Debug, Args)]
-struct Options {
-    /// The server's program and its arguments
-    #[arg(last = true, required = true)]
-    command: Vec<OsString>,
-    /// Serve all sessions from one process, without sampling, elicitation, roots, logging and tasks
-    #[arg(long)]
-    shared: bool,
-    /// The most sessions at a time, and so the most processes. Further hosts get an error
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u16).range(1..=1024))]
-    sessions_max: u16,
-    /// Serve callers without an identity: everybody who can connect to a node that has no identities
-    #[arg(long)]
-    allow_unverified: bool,
-    /// Hide the hosts' roots from the server, so that a caller cannot choose its directories
-    #[arg(long)]
-    no_roots: bool,
-    /// Only log the server's lines that are not JSON-RPC, instead of ending the session
-    #[arg(long)]
-    skip_other_output: bool,
-}
-
 struct Sharer {
+    name: String,
     options: Options,
     endpoint: Endpoint,
     sessions: BTreeMap<u64, Session>,
-    /// With `--shared`, the process of all sessions. The first session starts it.
-    common: Option<(Process, Multiplexer)>,
+    /// With `--shared`, the process of all sessions. Otherwise it only shows whether a failing server
+    /// works again.
+    common: Option<Common>,
     /// The processes that are ending. They count towards `--sessions-max`.
     stopping: FuturesUnordered<LocalBoxFuture<'static, ()>>,
-}
-
-struct Session {
-    caller: Remote,
-    channel: Channel,
-    process: Option<Process>,
-    /// Why the server has failed. The session ends once the server's last messages are sent.
-    failure: Option<String>,
+    health: Health,
+    ticked_at: Instant,
+    signalled_at: Option<Instant>,
 }
 
 pub(crate) async fn share(
@@ -96,48 +85,50 @@ pub(crate) async fn share(
     );
     let mut signals = StopSignals::listen()?;
     let mut sharer = Sharer {
+        name: name.to_string(),
         endpoint: Endpoint::new(
             client,
             name.to_string(),
-            Some(options.idle_load()),
+            Some(idle_load(&options)),
             !options.allow_unverified,
         ),
         options,
         sessions: BTreeMap::new(),
         common: None,
         stopping: FuturesUnordered::new(),
+        health: Health::default(),
+        ticked_at: Instant::now(),
+        signalled_at: None,
     };
-    let result = tokio::select! {
-        result = sharer.run(&name) => result,
-        _ = signals.next() => Ok(()),
+    let result = loop {
+        tokio::select! {
+            result = sharer.run() => break result,
+            _ = signals.next() => match sharer.signalled_at {
+                None => sharer.on_signal(Instant::now()),
+                Some(_) => break Ok(()),
+            },
+        }
     };
-    sharer.end_where(|_| Some("the sharer has ended"));
+    sharer.end_where(|_| Some(ENDED));
     sharer.stop_common();
     tokio::join!(sharer.endpoint.close(), sharer.stopping.count());
     result
 }
 
-impl Options {
-    fn idle_load(&self) -> Load {
-        Load {
-            sessions: 0,
-            sessions_max: self.sessions_max.into(),
-            shared: self.shared,
-            failing: false,
-        }
-    }
-}
-
 impl Sharer {
-    async fn run(&mut self, name: &McpAgentName) -> anyhow::Result<()> {
-        loop {
+    /// Dropping the future loses nothing.
+    async fn run(&mut self) -> anyhow::Result<()> {
+        while self
+            .signalled_at
+            .is_none_or(|at| !self.sessions.is_empty() && at.elapsed() < self.options.stop_timeout)
+        {
             let was_connected = self.endpoint.node.is_some();
             let outputs = poll_fn(|context| {
                 poll_processes(&mut self.sessions, self.common.as_mut(), context)
             });
             tokio::select! {
                 event = self.endpoint.next() => match event? {
-                    Event::Frame(caller, frame) => self.on_frame(caller, &frame),
+                    Event::Frame(caller, frame) => self.on_frame(caller, &frame, Instant::now()),
                     Event::Tick(ended) => self.on_tick(&ended, Instant::now()),
                     Event::Changed => {}
                 },
@@ -150,26 +141,41 @@ impl Sharer {
                 if !node.has_identities {
                     log(format_args!("warning: {EVERYBODY}"));
                 }
+                if self.options.passes_roots() {
+                    log(ROOTS_WARNING);
+                }
                 log(format_args!(
-                    "sharing; hosts can run `tidings mcp use {name}`"
+                    "sharing; hosts can run `tidings mcp use {}`",
+                    self.name
                 ));
             }
-            self.consume();
-            self.send(Instant::now());
+            let now = Instant::now();
+            self.consume(now);
+            self.send(now);
         }
+        Ok(())
     }
 
-    fn on_frame(&mut self, caller: Remote, frame: &Frame) {
+    fn on_signal(&mut self, now: Instant) {
+        log("finishing the running calls; a second signal ends them");
+        self.signalled_at = Some(now);
+        for session in self.sessions.values_mut() {
+            session.channel.stop(now);
+        }
+        self.announce();
+    }
+
+    fn on_frame(&mut self, caller: Remote, frame: &Frame, now: Instant) {
         let id = frame.session;
         match (self.sessions.get_mut(&id), &frame.kind) {
             (Some(session), _) if session.caller.identity != caller.identity => {}
             (_, Kind::End(_)) => self.end(id, "the caller has left"),
-            (Some(session), _) => {
-                session.caller = caller;
-                session.channel.receive(frame, Instant::now());
+            (Some(session), _) if !session.may_continue(&caller) => {
+                self.end(id, "the caller has reconnected with other rights");
             }
+            (Some(session), _) => session.on_frame(caller, frame, now),
             (None, Kind::Open) => {
-                if let Err(reason) = self.open(&caller, id) {
+                if let Err(reason) = self.open(&caller, id, now) {
                     log_session(&caller, id, format_args!("is refused: {reason}"));
                     self.endpoint.control(&caller, id, Kind::End(reason));
                 }
@@ -182,145 +188,262 @@ impl Sharer {
     }
 
     /// Begins a session, refuses it, or does nothing until the caller asks again.
-    fn open(&mut self, caller: &Remote, id: u64) -> Result<(), String> {
+    fn open(&mut self, caller: &Remote, id: u64, now: Instant) -> Result<(), String> {
         if caller.identity == UNVERIFIED && !self.options.allow_unverified {
             return Err("the caller's node has no identities, and the sharer runs without --allow-unverified".into());
         }
-        let max = usize::from(self.options.sessions_max);
-        if self
+        if self.signalled_at.is_some() {
+            return Err("the sharer is stopping".into());
+        }
+        // The death of a caller that is not in the roster yet could go unnoticed.
+        if !self.endpoint.reaches(caller) {
+            return Ok(());
+        }
+        self.evict_if_full(now)?;
+        if !self.options.shared {
+            self.stop_common();
+        }
+        if !self.has_capacity() {
+            return Ok(());
+        }
+        if self.options.shared && self.common.is_none() {
+            self.common = Some(Common::spawn(&self.options).inspect_err(|_| self.health.fail())?);
+        }
+        let session = Session::begin(id, caller, &self.name, &self.options)
+            .inspect_err(|_| self.health.fail())?;
+        session.log("begins");
+        self.sessions.insert(id, session);
+        self.announce();
+        Ok(())
+    }
+
+    /// A dead caller looks like one that sleeps, and must not lock out the others until its expiry.
+    fn evict_if_full(&mut self, now: Instant) -> Result<(), String> {
+        let max = self.options.sessions_max;
+        if self.sessions.len() < max.into() {
+            return Ok(());
+        }
+        let protected_for = (self.options.session_expiry / 10).min(EVICTION_AFTER);
+        let silent = self.sessions.values().filter(|Session { channel, .. }| {
+            channel.is_away(now) && channel.silence(now) >= protected_for
+        });
+        let evicted =
+            silent.max_by_key(|session| (session.open.is_empty(), session.channel.silence(now)));
+        if let Some(Session { channel, .. }) = evicted {
+            self.end(
+                channel.session,
+                "the caller was silent, and another one needed its place",
+            );
+        } else if self
             .sessions
             .values()
-            .filter(|session| self.endpoint.reaches(&session.caller))
-            .count()
-            >= max
+            .all(|session| self.endpoint.reaches(&session.caller))
         {
             return Err(format!(
                 "the sharer has reached its limit of sessions (--sessions-max {max})"
             ));
         }
-        // The death of a caller that is not in the roster yet could go unnoticed.
-        if !self.endpoint.reaches(caller) || self.sessions.len() + self.stopping.len() >= max {
-            return Ok(());
-        }
-        let spawn = || {
-            Process::spawn(&self.options.command)
-                .map_err(|error| format!("cannot start the server: {error}"))
-        };
-        if self.options.shared && self.common.is_none() {
-            self.common = Some((spawn()?, Multiplexer::new()));
-        }
-        let session = Session {
-            caller: caller.clone(),
-            channel: Channel::new(id, Instant::now()),
-            process: (!self.options.shared).then(spawn).transpose()?,
-            failure: None,
-        };
-        self.sessions.insert(id, session);
-        log_session(caller, id, "begins");
-        self.announce(|load| load.sessions = self.sessions.len());
         Ok(())
     }
 
+    fn has_capacity(&self) -> bool {
+        // The former common process may still hold a port or a lock that the next one needs.
+        let awaits_exit = self.options.shared && !self.stopping.is_empty();
+        !awaits_exit && self.sessions.len() + self.stopping.len() < self.options.sessions_max.into()
+    }
+
     fn on_tick(&mut self, ended: &[String], now: Instant) {
-        self.end_where(|session| match ended.contains(&session.caller.member) {
-            true => Some("the caller's connection has ended"),
-            false => (session.channel.silence(now) >= SILENCE_MAX)
-                .then_some("the caller was silent for too long"),
+        let expiry = self.options.session_expiry;
+        let is_stopping = self.signalled_at.is_some();
+        self.end_where(
+            |Session {
+                 caller,
+                 channel,
+                 open,
+                 ..
+             }| {
+                if ended.contains(&caller.member) && !channel.is_away(now) {
+                    Some("the caller's connection has ended")
+                } else if channel.silence(now) >= expiry {
+                    Some("the caller was silent for too long")
+                } else {
+                    (is_stopping && open.is_empty() && channel.is_settled(now)).then_some(ENDED)
+                }
+            },
+        );
+        let step = (now - self.ticked_at).min(STEP_MAX);
+        self.ticked_at = now;
+        self.watch_common(step, now);
+        self.watch_starts(step);
+        self.announce();
+    }
+
+    fn watch_common(&mut self, step: Duration, now: Instant) {
+        let Some(common) = &mut self.common else {
+            return;
+        };
+        let open = self
+            .sessions
+            .values()
+            .flat_map(|session| session.open.values());
+        let held = self
+            .sessions
+            .values()
+            .filter(|session| !session.has_asked && common.holds_new_sessions());
+        let open: Vec<_> = open.copied().chain(held.map(|_| now)).collect();
+        let was_overdue = common.liveness.is_overdue();
+        common.on_tick(step, &open, now);
+        if common.multiplexer.needs_handshake() {
+            self.fail(None, "cannot start the server again");
+        } else if common.liveness.is_blocked(&open, self.options.hang_timeout) {
+            self.fail(
+                None,
+                "the server was blocked for too long (--hang-timeout), and is restarted",
+            );
+        } else if common.liveness.is_overdue() && !was_overdue {
+            log("the server is busy or blocked, so new hosts prefer other sharers");
+        }
+    }
+
+    /// Watches the processes that have not answered yet, and starts one on trial when that is due.
+    fn watch_starts(&mut self, step: Duration) {
+        let own = self.sessions.iter_mut().filter_map(|(id, session)| {
+            let time = session.starting_for.as_mut()?;
+            *time += step;
+            Some((Some(*id), *time))
         });
+        let common = self
+            .common
+            .as_ref()
+            .and_then(|common| Some((None, common.starting_for?)));
+        let starting: Vec<_> = own.chain(common).collect();
+        for &(id, time) in &starting {
+            if time >= self.options.hang_timeout.max(START_TIMEOUT_MIN) {
+                self.fail(
+                    id,
+                    "the server has not answered its handshake in time (--hang-timeout)",
+                );
+            } else if time >= OVERDUE_AFTER && time - step < OVERDUE_AFTER {
+                log(
+                    "the server has not answered its handshake yet, so new hosts prefer other sharers",
+                );
+                self.health.fail();
+            }
+        }
+        let may_try = starting.is_empty() && self.common.is_none() && self.signalled_at.is_none();
+        if may_try && self.has_capacity() && self.health.tick(step) {
+            log("starting the server to see whether it works again");
+            self.common = Common::spawn(&self.options).map_err(log).ok();
+        }
     }
 
     /// Handles the output of a session's process, or else of the common one.
     fn on_output(&mut self, id: Option<u64>, output: Output) {
         match output {
             Output::Message(message) => {
-                self.announce(|load| load.failing = false);
-                if let Some((_, multiplexer)) = &mut self.common {
-                    multiplexer.on_server(message);
-                } else if let Some(session) = id.and_then(|id| self.sessions.get_mut(&id)) {
-                    match (&message.id, &mut session.process) {
-                        (Some(id), Some(process))
-                            if self.options.no_roots && message.is("roots/list") =>
-                        {
-                            process.pipe.send(&Rpc::error(
-                                id,
-                                METHOD_NOT_FOUND,
-                                "the host has no roots",
-                            ));
-                        }
-                        _ => session.channel.send(&message),
+                if let Some(id) = id {
+                    let session = self.sessions.get_mut(&id);
+                    if session.is_some_and(|session| session.on_server(message)) {
+                        self.recover();
+                    }
+                } else if let Some(common) = &mut self.common {
+                    common.on_server(message);
+                    if common.multiplexer.is_ready() {
+                        self.recover();
                     }
                 }
             }
-            Output::Other(text) => {
-                log(format_args!(
-                    "the server wrote a line that is not JSON-RPC: {text:?}"
-                ));
-                if !self.options.skip_other_output {
-                    self.fail(id, OTHER_OUTPUT);
-                }
-            }
+            Output::Other(text) => log(format_args!(
+                "the server wrote a line that is not JSON-RPC: {text:?}"
+            )),
             Output::Failed(reason) => self.fail(id, &reason),
             Output::Progress => {}
         }
     }
 
-    fn fail(&mut self, id: Option<u64>, reason: &str) {
-        self.stop_common();
-        self.announce(|load| load.failing = true);
-        if self.sessions.is_empty() {
-            log(reason);
+    fn recover(&mut self) {
+        if self.health.is_failing() {
+            log("the server answers again");
+            self.health.recover();
         }
-        for (_, session) in self
-            .sessions
-            .iter_mut()
-            .filter(|(own, _)| id.is_none_or(|id| id == **own))
+        if !self.options.shared {
+            self.stop_common();
+        }
+    }
+
+    fn fail(&mut self, id: Option<u64>, reason: &str) {
+        // Older servers exit on `server/discover`. No caller's message has reached that process.
+        if self
+            .common
+            .take_if(|common| common.multiplexer.is_discovering())
+            .is_some()
         {
-            session.failure = Some(reason.to_owned());
-            self.stopping.extend(
-                session
-                    .process
-                    .take()
-                    .map(|process| process.stop().boxed_local()),
+            log(
+                "the server does not start with revision 2026-07-28; trying again as with --handshake",
             );
+            self.common = Common::spawn_with(&self.options, Multiplexer::with_handshake()).ok();
+            if self.common.is_some() {
+                return;
+            }
+        }
+        self.health.fail();
+        if id.is_none() {
+            log(reason);
+            self.stop_common();
+        }
+        for (&own, session) in &mut self.sessions {
+            if self.options.shared || id == Some(own) {
+                session.failure = Some(reason.to_owned());
+                session.starting_for = None;
+                session.open.clear();
+                self.stopping.extend(
+                    session
+                        .process
+                        .take()
+                        .map(|process| process.stop().boxed_local()),
+                );
+            }
         }
     }
 
     /// Passes the callers' messages to the processes that have capacity.
-    fn consume(&mut self) {
-        for (&id, session) in self
-            .sessions
-            .iter_mut()
-            .filter(|(_, session)| session.failure.is_none())
-        {
-            if let Some(process) = &mut session.process {
-                while !process.pipe.is_full()
-                    && let Some(message) = next_message(&session.caller, &mut session.channel)
-                {
-                    if !self.options.no_roots {
-                        process.pipe.send(&message);
-                    } else if !message.is("notifications/roots/list_changed") {
-                        process.pipe.send(&without_roots(message));
-                    }
-                }
-            } else if let Some((process, multiplexer)) = &mut self.common
-                && multiplexer.is_ready()
-                && !process.pipe.is_full()
+    fn consume(&mut self, now: Instant) {
+        for (&id, session) in &mut self.sessions {
+            if !self.options.shared {
+                session.feed_process(now);
+            } else if let Some(common) = &mut self.common
+                && session.failure.is_none()
+                && common.multiplexer.is_ready()
+                && !common.process.pipe.is_full()
+                && (session.has_asked || !common.holds_new_sessions())
             {
-                while let Some(message) = next_message(&session.caller, &mut session.channel) {
-                    multiplexer.on_caller(id, without_roots(message));
+                // One listen can become many requests.
+                while common.multiplexer.outbox.to_server.len() < REQUESTS_MAX
+                    && let Some(message) = session.next_message(now)
+                {
+                    session.has_asked = true;
+                    if is_work(&message) {
+                        common.liveness.on_request();
+                    }
+                    common.multiplexer.on_caller(id, message);
                 }
             }
         }
     }
 
     fn send(&mut self, now: Instant) {
-        if let Some((process, multiplexer)) = &mut self.common {
-            for message in multiplexer.to_server.drain(..) {
+        if let Some(Common {
+            process,
+            multiplexer,
+            ..
+        }) = &mut self.common
+        {
+            for message in multiplexer.outbox.to_server.drain(..) {
                 process.pipe.send(&message);
             }
-            for (id, message) in multiplexer.to_callers.drain(..) {
+            for (id, message) in multiplexer.outbox.to_callers.drain(..) {
                 if let Some(session) = self.sessions.get_mut(&id) {
-                    session.channel.send(&message);
+                    session.on_server(message);
                 }
             }
         }
@@ -350,45 +473,57 @@ impl Sharer {
         let Some(session) = self.sessions.remove(&id) else {
             return;
         };
-        log_session(&session.caller, id, format_args!("ends: {reason}"));
+        session.log(format_args!("ends: {reason}"));
         self.endpoint
             .control(&session.caller, id, Kind::End(reason.to_owned()));
         self.stopping
             .extend(session.process.map(|process| process.stop().boxed_local()));
-        if let Some((_, multiplexer)) = &mut self.common {
-            multiplexer.end(id);
-            if !multiplexer.is_ready() {
-                log(
-                    "the server has not answered its handshake yet; if it hangs, restart the sharer",
-                );
-                self.announce(|load| load.failing = true);
-            }
+        if let Some(common) = &mut self.common {
+            common.multiplexer.end(id);
         }
-        self.announce(|load| load.sessions = self.sessions.len());
+        self.announce();
     }
 
     fn stop_common(&mut self) {
-        if let Some((process, _)) = self.common.take() {
-            self.stopping.push(process.stop().boxed_local());
+        if let Some(common) = self.common.take() {
+            self.stopping.push(common.process.stop().boxed_local());
         }
     }
 
-    /// Changes the metadata that callers and `tidings mcp list` see.
-    fn announce(&self, change: impl FnOnce(&mut Load)) {
-        self.endpoint.load.send_if_modified(|load| {
-            let before = *load;
-            if let Some(load) = load {
-                change(load);
-            }
-            *load != before
-        });
+    /// Updates the metadata that callers and `tidings mcp list` see.
+    fn announce(&self) {
+        let is_overdue = |common: &Common| common.liveness.is_overdue();
+        let mut load = Load {
+            sessions: self.sessions.len(),
+            failing: self.health.is_failing() || self.common.as_ref().is_some_and(is_overdue),
+            stopping: self.signalled_at.is_some(),
+            ..idle_load(&self.options)
+        };
+        if load.failing || load.stopping {
+            load.limit = Some(std::mem::take(&mut load.sessions_max));
+        }
+        self.endpoint
+            .load
+            .send_if_modified(|announced| announced.replace(load) != Some(load));
+    }
+}
+
+fn idle_load(options: &Options) -> Load {
+    Load {
+        sessions: 0,
+        sessions_max: options.sessions_max.into(),
+        limit: None,
+        shared: options.shared,
+        failing: false,
+        stopping: false,
+        session_expiry_secs: Some(options.session_expiry.as_secs()),
     }
 }
 
 /// Takes one output of each process that has any, so that a busy process delays no other.
 fn poll_processes(
     sessions: &mut BTreeMap<u64, Session>,
-    common: Option<&mut (Process, Multiplexer)>,
+    common: Option<&mut Common>,
     context: &mut Context<'_>,
 ) -> Poll<Vec<(Option<u64>, Output)>> {
     let own = sessions.iter_mut().filter_map(|(id, session)| {
@@ -399,7 +534,8 @@ fn poll_processes(
         ))
     });
     let mut outputs = Vec::new();
-    for (id, process, may_read) in own.chain(common.map(|(process, _)| (None, process, true))) {
+    for (id, process, may_read) in own.chain(common.map(|common| (None, &mut common.process, true)))
+    {
         if let Poll::Ready(output) = process.poll(context, may_read) {
             outputs.push((id, output));
         }
@@ -410,32 +546,13 @@ fn poll_processes(
     }
 }
 
-/// Returns a caller's next message, and logs it if it is a call.
-fn next_message(caller: &Remote, channel: &mut Channel) -> Option<Rpc> {
-    loop {
-        match channel.next_line()? {
-            Line::Message(message) => {
-                if message.is("tools/call") {
-                    log_session(
-                        caller,
-                        channel.session,
-                        format_args!("calls {}", message.get(&["params", "name"])),
-                    );
-                }
-                return Some(message);
-            }
-            Line::Refused(response) => channel.send(&response),
-            Line::Other(_) => {}
-        }
-    }
-}
-
-fn without_roots(message: Rpc) -> Rpc {
-    match message.is("initialize") {
-        true => message.without(&["params", "capabilities", "roots"]),
-        false => message.without(&["params", "_meta", CAPABILITIES, "roots"]),
-    }
-}
-
-const OTHER_OUTPUT: &str = "the server wrote a line that is not JSON-RPC on its standard output; \
-    the sharer's log shows it, and `tidings mcp share --skip-other-output` ignores such lines";
+const ENDED: &str = "the sharer has ended";
+const ROOTS_WARNING: &str = "warning: callers can send their roots to the server, and some servers \
+    then use those directories of this machine instead of the ones in your command; \
+    pass --no-roots to prevent that";
+/// Covers an outage of 30 s, and the time that nodes then need to find each other.
+const EVICTION_AFTER: Duration = Duration::from_secs(40);
+/// A longer time between two ticks means that the sharer was paused.
+const STEP_MAX: Duration = Duration::from_millis(500);
+/// A `--hang-timeout` that suits quick tools must not keep the server from starting.
+const START_TIMEOUT_MIN: Duration = Duration::from_secs(30);

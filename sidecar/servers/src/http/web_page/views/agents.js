@@ -120,7 +120,7 @@ function cells(agent, linesMax) {
 function sharerRows({ topics, node, identity, scope }) {
   return topics.flatMap(({ topic, metadata }) => {
     const name = /^mcp-share\.([\w-]+)\.sharer\.\d+$/.exec(topic)?.[1];
-    const numbers = [metadata?.sessions, metadata?.sessions_max];
+    const numbers = [metadata?.sessions, metadata?.limit ?? metadata?.sessions_max];
     if (!name || !numbers.every(Number.isInteger)) return [];
     const process = (metadata.shared ? "shared" : "per session") + (metadata.failing ? ", failing" : "");
     return [[name, node, identity ?? "–", scope, numbers.join(" of "), process]];

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::endpoint::Remote;
+use crate::cli::mcp::sharing::endpoint::Remote;
 use crate::cli::output;
 
 pub(super) fn log_session(caller: &Remote, id: u64, what: impl Display) {

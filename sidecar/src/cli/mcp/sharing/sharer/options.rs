@@ -1,0 +1,57 @@
+//! The flags of `tidings mcp share`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::{Args, value_parser};
+
+#[derive(Debug, Args)]
+pub(super) struct Options {
+    /// The server's program and its arguments
+    #[arg(last = true, required = true)]
+    pub(super) command: Vec<OsString>,
+    /// Serve all sessions from one process, without roots, logging and tasks
+    #[arg(long)]
+    pub(super) shared: bool,
+    /// Speak a 2025 revision to the shared process, even if it supports a later one
+    #[arg(long, requires = "shared")]
+    pub(super) handshake: bool,
+    /// Offer only the tools with these exact names, separated by commas [default: all]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(super) tools: Option<Vec<String>>,
+    /// The most sessions at a time, and so the most processes. Further hosts get an error
+    #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u16).range(1..=1024))]
+    pub(super) sessions_max: u16,
+    /// How long to keep the session of a silent caller, such as a sleeping laptop
+    #[arg(long, value_name = "TIME", default_value = "2h", value_parser = parse_time)]
+    pub(super) session_expiry: Duration,
+    /// How long the server may take to start, and how long one call may block the others with --shared
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_time)]
+    pub(super) hang_timeout: Duration,
+    /// How long running calls may take after SIGTERM or Ctrl-C. A second signal ends them at once
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
+    pub(super) stop_timeout: Duration,
+    /// Serve callers without an identity: everybody who can connect to a node that has no identities
+    #[arg(long)]
+    pub(super) allow_unverified: bool,
+    /// Hide the hosts' roots from the server, so that a caller cannot choose its directories
+    #[arg(long)]
+    no_roots: bool,
+    /// Has no effect, but the commands written for 0.4 may have it.
+    #[arg(long = "skip-other-output", hide = true)]
+    _skip_other_output: bool,
+}
+
+impl Options {
+    pub(super) fn passes_roots(&self) -> bool {
+        !self.no_roots && !self.shared
+    }
+}
+
+/// A shorter time would end healthy sessions between two heartbeats.
+fn parse_time(text: &str) -> anyhow::Result<Duration> {
+    let time = humantime::parse_duration(text)?;
+    ensure!(time >= Duration::from_secs(2), "the minimum is 2s");
+    Ok(time)
+}
