@@ -4,9 +4,12 @@
 //! members ([`roster`]), and exchange the bytes of a session over a [`channel`]. A *conversation*
 //! carries a host from one session to the next. A tool call is never sent to a second process.
 
+pub mod caller;
 pub mod channel;
-pub mod conversation;
+mod conversation;
 pub mod lines;
+mod notice;
 pub mod revision;
 pub mod roster;
 pub mod rpc;
+pub mod wire;

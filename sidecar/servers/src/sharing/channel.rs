@@ -1,8 +1,10 @@
 //! One end of a session: bytes in both directions, once, in order and with backpressure.
 //!
-//! Streams would not do, because a role that may read one stream may read all, and a stream ends
-//! with its node. Frames are ordinary messages, which arrive in order or not at all. So a heartbeat
-//! shows whether bytes are missing, and the receiver then asks for them again.
+//! Frames are ordinary messages, which arrive in order or not at all. So a heartbeat shows whether
+//! bytes are missing, and the receiver then asks for them again.
+//!
+//! Named streams cannot do this work. A stream ends with its writer's node or connection, and a
+//! session outlives both. All callers of one role could also read each other's streams.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -23,6 +25,9 @@ pub struct Frame {
     offset: u64,
     /// The number of bytes that the frame's sender has consumed.
     consumed: u64,
+    /// Asks the caller to leave once it has its answers. Callers of 0.4 ignore this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) stopping: bool,
     #[serde(skip)]
     pub data: Bytes,
 }
@@ -57,6 +62,7 @@ pub struct Channel {
     has_gap: bool,
     heard_at: Instant,
     heartbeat_at: Instant,
+    stopped_at: Option<Instant>,
 }
 
 impl Frame {
@@ -84,6 +90,7 @@ impl Channel {
             has_gap: false,
             heard_at: now,
             heartbeat_at: now,
+            stopped_at: None,
         }
     }
 
@@ -98,8 +105,31 @@ impl Channel {
         self.outgoing.len() - distance(self.confirmed, self.sent)
     }
 
+    pub(super) fn held_bytes(&self) -> usize {
+        self.outgoing.len() + distance(self.consumed, self.received) + self.lines.partial_bytes()
+    }
+
     pub fn silence(&self, now: Instant) -> Duration {
         now - self.heard_at
+    }
+
+    /// Whether the other end seems to sleep. If its member leaves now, its node has probably given up
+    /// on the connection, and its process may still return.
+    pub fn is_away(&self, now: Instant) -> bool {
+        self.silence(now) >= AWAY_AFTER
+    }
+
+    /// Tells the caller that the sharer is stopping.
+    pub fn stop(&mut self, now: Instant) {
+        self.stopped_at = Some(now);
+        self.heartbeat_at = now;
+    }
+
+    /// Whether the caller has had time to leave after [`stop`](Self::stop), and has read everything
+    /// unless it is away.
+    pub fn is_settled(&self, now: Instant) -> bool {
+        let has_had_time = self.stopped_at.is_some_and(|at| now - at >= DOUBT_AFTER);
+        self.is_away(now) || has_had_time && self.outgoing.is_empty() && self.incoming.is_empty()
     }
 
     pub fn receive(&mut self, frame: &Frame, now: Instant) {
@@ -141,6 +171,7 @@ impl Channel {
         let mut frame = Frame::control(self.session, Kind::Data);
         frame.offset = self.sent;
         frame.consumed = self.consumed;
+        frame.stopping = self.stopped_at.is_some();
         let start = distance(self.confirmed, self.sent);
         let count = self.backlog().min(bytes_max).min(WINDOW_BYTES - start);
         if take(&mut self.has_gap) {
@@ -167,6 +198,9 @@ fn distance(from: u64, to: u64) -> usize {
 /// The bytes that may be sent and not yet consumed.
 const WINDOW_BYTES: usize = 1 << 20;
 const HEARTBEAT: Duration = Duration::from_secs(1);
+/// After this silence, a caller holds new calls back, so that another session can still take them.
+pub(super) const DOUBT_AFTER: Duration = Duration::from_secs(3);
+const AWAY_AFTER: Duration = Duration::from_secs(10);
 /// Covers an outage of 30 s, and the time that nodes then need to find each other.
 pub const SILENCE_MAX: Duration = Duration::from_secs(40);
 

@@ -1,15 +1,16 @@
 //! A host's conversation with a shared server, which outlasts the sessions that carry it.
 //!
 //! A new session gets the host's handshake, log level and subscriptions again. No other request is
-//! ever sent twice. Before the first session, a stand-in without tools answers the host.
+//! ever sent twice. Before the first session, a stand-in answers the host.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::mem::take;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::notice::Notice;
 use super::revision::{
     self, ACKNOWLEDGED, DISCOVER, FILTER, LAST_WITH_HANDSHAKE, LISTEN, LISTS, Listen, SUBSCRIPTION,
 };
@@ -20,9 +21,9 @@ use super::rpc::{
 /// The owner empties `to_host` and `to_server` after each input. The other collections have up to
 /// [`REQUESTS_MAX`] entries, beyond which requests are refused.
 #[derive(Debug, Default)]
-pub struct Conversation {
-    pub to_host: Vec<Rpc>,
-    pub to_server: Vec<Rpc>,
+pub(super) struct Conversation {
+    pub(super) to_host: Vec<Rpc>,
+    pub(super) to_server: Vec<Rpc>,
     /// The host's messages that no server has seen, with the times of their arrival.
     waiting: VecDeque<(Instant, Rpc)>,
     /// The requests that the server has, by id. Those that may be repeated are kept.
@@ -37,20 +38,25 @@ pub struct Conversation {
     settings: HashMap<Value, Rpc>,
     /// The acknowledged listens with their requests, by id.
     listens: HashMap<Value, (Listen, Rpc)>,
+    /// The last requests that have failed although their session goes on.
+    abandoned: HashSet<Value>,
+    notice: Notice,
     is_restoring: bool,
     has_met_server: bool,
 }
 
 impl Conversation {
-    pub fn on_host(&mut self, message: Rpc, now: Instant) {
+    pub(super) fn on_host(&mut self, message: Rpc, now: Instant) {
         if message.is(CANCELLED) {
             let id = message.get(CANCELLED_ID);
             self.waiting
                 .retain(|(_, waiting)| waiting.request_id() != Some(&id));
             let was_pending = self.pending.remove(&id).is_some();
-            if self.listens.remove(&id).is_none() && !was_pending {
-                return;
+            if self.listens.remove(&id).is_some() || was_pending {
+                self.notice.on_cancelled(&id);
+                self.to_server.push(message);
             }
+            return;
         }
         let open = self.waiting.len() + self.pending.len() + self.listens.len();
         let is_full = open >= REQUESTS_MAX
@@ -68,7 +74,7 @@ impl Conversation {
     }
 
     /// Fails if the server refuses the handshake that the host has made earlier.
-    pub fn on_server(&mut self, message: Rpc) -> Result<(), String> {
+    pub(super) fn on_server(&mut self, message: Rpc) -> Result<(), String> {
         self.has_met_server = true;
         match (message.id.clone(), message.method.as_deref()) {
             (Some(id), Some(_)) if self.questions.len() >= REQUESTS_MAX => {
@@ -82,6 +88,7 @@ impl Conversation {
             }
             (Some(id), None) if id == OWN_ID => return self.restore(&message),
             (Some(Value::String(id)), None) if id.starts_with(OWN_ID) => {}
+            (Some(id), None) if self.abandoned.contains(&id) => {}
             (Some(id), None) => {
                 self.listens.remove(&id);
                 if let Some(Some((_, request))) = self.pending.remove(&id)
@@ -89,7 +96,7 @@ impl Conversation {
                 {
                     self.remember(request);
                 }
-                self.to_host.push(message);
+                self.to_host.push(self.notice.on_response(&id, message));
             }
             (None, Some(ACKNOWLEDGED)) => self.on_acknowledged(message),
             (None, Some(CANCELLED)) => {
@@ -136,16 +143,38 @@ impl Conversation {
         }
     }
 
-    /// Begins a session.
-    pub fn begin(&mut self) {
-        self.waiting
-            .retain(|(_, message)| self.handshake.is_none() || message.id.is_some());
+    /// Returns the requests that may go to several servers, to see which one answers. A stateless host
+    /// may have made none, and then gets a probe if there is a choice.
+    pub(super) fn greetings(&self, has_choice: bool) -> Vec<Rpc> {
+        if let Some(handshake) = &self.handshake {
+            return vec![handshake.clone().with_id(OWN_ID)];
+        }
+        let waiting = || self.waiting.iter().map(|(_, message)| message);
+        let is_greeting = |message: &&Rpc| message.is("initialize") || message.is(DISCOVER);
+        let mut greetings: Vec<_> = waiting().filter(is_greeting).cloned().collect();
+        let mut requests = waiting().chain(self.listens.values().map(|(_, request)| request));
+        if greetings.is_empty()
+            && has_choice
+            && let Some(request) = requests.find(|request| revision::is_stateless(request))
+        {
+            let params = json!({ "_meta": request.get(&["params", "_meta"]) });
+            greetings.push(Rpc::notification(DISCOVER, params).with_id(format!("{OWN_ID}-probe")));
+        }
+        greetings
+    }
+
+    /// Begins a session that already has the [greetings](Self::greetings) with these ids.
+    pub(super) fn begin(&mut self, greeted: &[Value]) {
         self.is_restoring = self.handshake.is_some();
-        self.to_server.extend(
-            self.handshake
-                .clone()
-                .map(|request| request.with_id(OWN_ID)),
-        );
+        for (since, message) in take(&mut self.waiting) {
+            match message.id.clone() {
+                Some(id) if greeted.contains(&id) && !self.pending.contains_key(&id) => {
+                    self.pending.insert(id, Some((since, message)));
+                }
+                None if self.is_restoring => {}
+                _ => self.waiting.push_back((since, message)),
+            }
+        }
         self.to_server
             .extend(self.listens.values().map(|(_, request)| request.clone()));
     }
@@ -175,12 +204,14 @@ impl Conversation {
     }
 
     /// Hands the waiting messages to the session, from where a call cannot be taken back.
-    pub fn forward(&mut self) {
+    pub(super) fn forward(&mut self) {
         while !self.waiting.is_empty()
             && !self.awaits_handshake()
             && let Some((since, message)) = self.waiting.pop_front()
         {
             if let Some(id) = message.request_id() {
+                self.abandoned.remove(id);
+                self.notice.on_request(id, &message);
                 let is_repeatable = REPEATABLE.iter().any(|method| message.is(method));
                 self.pending
                     .insert(id.clone(), is_repeatable.then(|| (since, message.clone())));
@@ -195,8 +226,27 @@ impl Conversation {
         self.is_restoring || repeatable.any(|(_, request)| request.is("initialize"))
     }
 
+    /// Fails and cancels the pending requests, but keeps the session.
+    pub(super) fn abandon(&mut self, reason: &str) {
+        if !self.pending.is_empty() {
+            self.abandoned.clear();
+        }
+        let text = format!(
+            "{reason}. The request may have been carried out, or may be when the sharer returns"
+        );
+        for (id, _) in self.pending.drain() {
+            self.to_host.push(Rpc::error(&id, INTERNAL_ERROR, &text));
+            self.to_server
+                .push(Rpc::notification(CANCELLED, json!({ "requestId": id })));
+            self.notice.on_cancelled(&id);
+            self.abandoned.insert(id);
+        }
+    }
+
     /// Ends a session.
-    pub fn end(&mut self, reason: &str) {
+    pub(super) fn end(&mut self, reason: &str) {
+        self.notice.on_end(reason);
+        self.abandoned.clear();
         self.to_server.clear();
         let text = format!("{reason}. The request may have been carried out, and is not repeated");
         for (id, repeatable) in self.pending.drain() {
@@ -215,7 +265,7 @@ impl Conversation {
     }
 
     /// Fails the requests that have waited for a session for this long.
-    pub fn refuse(&mut self, reason: &str, patience: Duration, now: Instant) {
+    pub(super) fn refuse(&mut self, reason: &str, patience: Duration, now: Instant) {
         while let Some((_, message)) = self
             .waiting
             .pop_front_if(|(since, _)| now - *since >= patience)
@@ -226,16 +276,16 @@ impl Conversation {
     }
 
     /// Answers the requests without which the host would give up on a server that is not there.
-    pub fn stand_in(&mut self, name: &str) {
+    pub(super) fn stand_in(&mut self, name: &str, reason: &str) {
         for (since, request) in take(&mut self.waiting) {
-            match self.answer_for(name, &request) {
+            match self.answer_for(name, reason, &request) {
                 Some(answer) => self.to_host.push(answer),
                 None => self.waiting.push_back((since, request)),
             }
         }
     }
 
-    fn answer_for(&mut self, name: &str, request: &Rpc) -> Option<Rpc> {
+    fn answer_for(&mut self, name: &str, reason: &str, request: &Rpc) -> Option<Rpc> {
         let id = request.id.as_ref()?;
         let method = request.method.as_deref()?;
         let result = match method {
@@ -247,13 +297,11 @@ impl Conversation {
                     "protocolVersion": revision::negotiate(request, LAST_WITH_HANDSHAKE),
                     "capabilities": Value::from_iter(lists),
                     "serverInfo": { "name": name, "version": "unknown" },
+                    "instructions": format!("At the start of this session: {reason}. {LATER}"),
                 })
             }
             // The host falls back to the handshake, which far more servers know.
-            DISCOVER => {
-                let text = format!("nobody shares `{name}` yet, so its revision is unknown");
-                return Some(Rpc::error(id, METHOD_NOT_FOUND, &text));
-            }
+            DISCOVER => return Some(Rpc::error(id, METHOD_NOT_FOUND, reason)),
             LISTEN => {
                 let listen = Listen {
                     id: id.clone(),
@@ -264,6 +312,15 @@ impl Conversation {
                 return Some(acknowledgement);
             }
             _ if self.has_met_server => return None,
+            // An error would make hosts drop the server, and an empty list would explain nothing.
+            "tools/list" => json!({ "tools": [{
+                "name": PLACEHOLDER,
+                "description": format!("{reason}. {LATER}"),
+                "inputSchema": { "type": "object", "properties": {} },
+            }] }),
+            "tools/call" if request.get(&["params", "name"]) == PLACEHOLDER => {
+                json!({ "content": [{ "type": "text", "text": reason }], "isError": true })
+            }
             "resources/templates/list" => json!({ "resourceTemplates": [] }),
             _ => json!({ method.strip_suffix("/list")?: [] }),
         };
@@ -274,7 +331,7 @@ impl Conversation {
     }
 
     /// Returns when the oldest request arrived that no server has seen.
-    pub fn first_request_at(&self) -> Option<Instant> {
+    pub(super) fn first_request_at(&self) -> Option<Instant> {
         let request = self
             .waiting
             .iter()
@@ -282,15 +339,34 @@ impl Conversation {
         request.map(|(since, _)| *since)
     }
 
-    pub fn awaits_answers(&self) -> bool {
+    pub(super) fn awaits_answers(&self) -> bool {
         !self.pending.is_empty() || self.first_request_at().is_some()
     }
 
-    pub fn needs_session(&self) -> bool {
+    pub(super) fn has_running_calls(&self) -> bool {
+        self.pending.values().any(Option::is_none)
+    }
+
+    pub(super) fn follows_resources(&self) -> bool {
+        let mut uris = self.listens.values().flat_map(|(listen, _)| listen.uris());
+        uris.next().is_some() || self.settings.keys().any(Value::is_string)
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        let pending = self.pending.values().flatten().map(|(_, request)| request);
+        let listens = self.listens.values().map(|(_, request)| request);
+        let kept = pending
+            .chain(listens)
+            .chain(self.settings.values())
+            .chain(&self.handshake);
+        kept.map(|request| request.text().len()).sum::<usize>() + self.backlog()
+    }
+
+    pub(super) fn needs_session(&self) -> bool {
         self.awaits_answers() || self.handshake.is_some() || !self.listens.is_empty()
     }
 
-    pub fn backlog(&self) -> usize {
+    pub(super) fn backlog(&self) -> usize {
         self.waiting
             .iter()
             .map(|(_, message)| message.text().len())
@@ -298,6 +374,9 @@ impl Conversation {
     }
 }
 
+/// The only tool of the stand-in.
+const PLACEHOLDER: &str = "server_unavailable";
+const LATER: &str = "The server's own tools appear once it is available.";
 /// The id of a repeated handshake, and the prefix for other repeated requests.
 const OWN_ID: &str = "tidings-restore";
 /// The requests that affect nothing but their session.
@@ -357,9 +436,10 @@ mod tests {
             take(&mut conversation.to_host)[2].id,
             Some("tools/call".into())
         );
-        conversation.begin();
+        assert_eq!(methods(&mut conversation.greetings(false)), ["initialize"]);
+        conversation.begin(&[]);
         conversation.forward();
-        assert_eq!(methods(&mut conversation.to_server), ["initialize"]);
+        assert!(conversation.to_server.is_empty());
         answer(&mut conversation, OWN_ID);
         conversation.forward();
         assert_eq!(
@@ -399,8 +479,8 @@ mod tests {
             LISTEN,
             json!({ "notifications": { "toolsListChanged": true } }),
         );
-        conversation.stand_in("files");
-        conversation.begin();
+        conversation.stand_in("files", "absent");
+        conversation.begin(&[]);
         assert_eq!(methods(&mut conversation.to_server), [LISTEN]);
         conversation
             .on_server(conversation.to_host[0].clone())

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
-/// A random number that identifies a sharer or a caller for as long as its process runs.
+/// A random number that identifies a sharer or a caller for as long as it runs.
 pub type PeerId = u64;
 
 pub const SHARER: &str = "sharer";
@@ -30,11 +30,20 @@ pub fn parse_topic(topic: &str) -> Option<(&str, &str, PeerId)> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     pub sessions: usize,
+    /// A failing or stopping sharer announces 0, because callers of 0.4 avoid only full sharers.
     pub sessions_max: usize,
+    /// The configured `sessions_max`, while that field is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
     pub shared: bool,
-    /// Whether the server has failed, and has sent no message since.
+    /// Whether the server has failed or does not answer.
     #[serde(default)]
     pub failing: bool,
+    /// Whether the sharer only finishes its running calls.
+    #[serde(default)]
+    pub stopping: bool,
+    /// How long the sharer keeps a silent session. Sharers of 0.4 do not announce it.
+    pub session_expiry_secs: Option<u64>,
 }
 
 /// The events of a watch, as far as the roster needs them.
@@ -88,6 +97,10 @@ impl Roster {
             }
             Change::NodeDown { node } => self.leaving.retain(|_, (of, _)| *of != node),
         }
+    }
+
+    pub fn has(&self, member: &str, id: PeerId) -> bool {
+        self.present.get(member).is_some_and(|peer| peer.id == id)
     }
 
     /// Returns the members that have left a live node. Those of a node that is down may return.

@@ -1,7 +1,4 @@
 //! The connection of a sharer or a caller to its node, which it restores when it is lost.
-//!
-//! A frame with data is addressed to one member, so other subscribers of the topic cannot read it.
-//! Other frames go to the topic, and so tell a peer the new member id after a reconnect.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -10,16 +7,16 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use memchr::memchr;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidings::{Headers, Message, Metadata, Pattern, Topic};
+use tidings::{Message, Metadata, Pattern, Topic};
 use tidings_servers::api::ErrorAnswer;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::channel::{Channel, Frame, Kind};
 use super::roster::{CALLER, Change, Load, PeerId, Roster, SHARER, topic};
+use super::wire::{self, Head, NodeInfo};
+pub(super) use super::wire::{Remote, UNVERIFIED};
 use crate::cli::client::connection::{Client, is_denial, is_forbidden};
 use crate::cli::client::failover::Failover;
 use crate::cli::client::nats::ClientArgs;
@@ -41,21 +38,6 @@ pub(super) struct Endpoint {
     tick_at: Instant,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(super) struct NodeInfo {
-    pub(super) has_identities: bool,
-    data_bytes_max: usize,
-}
-
-/// The other end of a session. The nodes vouch for `identity` and `node`.
-#[derive(Debug, Clone)]
-pub(super) struct Remote {
-    pub(super) id: PeerId,
-    pub(super) member: String,
-    pub(super) identity: String,
-    pub(super) node: String,
-}
-
 pub(super) enum Event {
     Frame(Remote, Frame),
     /// Comes regularly, with the members that have ended since the last time.
@@ -69,14 +51,6 @@ enum Incoming {
     Lost,
     Change(Change),
     Frame(Remote, Frame),
-}
-
-/// The first line of a message. The frame's data follows it.
-#[derive(Serialize, Deserialize)]
-struct Head {
-    from: PeerId,
-    member: String,
-    frame: Frame,
 }
 
 struct Connection {
@@ -151,8 +125,7 @@ impl Endpoint {
     }
 
     pub(super) fn reaches(&self, remote: &Remote) -> bool {
-        let peer = self.roster.present.get(&remote.member);
-        peer.is_some_and(|peer| peer.id == remote.id)
+        self.roster.has(&remote.member, remote.id)
     }
 
     pub(super) fn control(&self, to: &Remote, session: u64, kind: Kind) {
@@ -250,13 +223,7 @@ impl Connection {
 
     /// Passes frames until the endpoint closes or the connection fails.
     async fn exchange(&mut self, client: &mut Client, member: &str) -> anyhow::Result<()> {
-        let node = NodeInfo {
-            has_identities: client.has_identities(),
-            data_bytes_max: client
-                .payload_bytes_max()
-                .saturating_sub(HEAD_BYTES_MAX)
-                .clamp(1, 64 << 10),
-        };
+        let node = NodeInfo::new(client.has_identities(), client.payload_bytes_max());
         loop {
             tokio::select! {
                 received = client.next() => match received {
@@ -289,13 +256,7 @@ impl Connection {
             member: member.to_owned(),
             frame,
         };
-        let data = &head.frame.data[..];
-        let payload = [&serde_json::to_vec(&head)?[..], b"\n", data].concat();
-        let mut message = Message::new(topic(&self.name, self.other_side, to.id).parse()?, payload);
-        if !data.is_empty() {
-            message.headers = Headers::default().with("Tidings-Member", &to.member)?;
-        }
-        Ok(message)
+        wire::encode(&head, &topic(&self.name, self.other_side, to.id), to)
     }
 }
 
@@ -316,17 +277,8 @@ fn decode(message: &Message) -> anyhow::Result<Option<Incoming>> {
         }
         return Ok(serde_json::from_slice(payload).ok().map(Incoming::Change));
     }
-    Ok(memchr(b'\n', payload).and_then(|end| {
-        let mut head: Head = serde_json::from_slice(&payload[..end]).ok()?;
-        head.frame.data = payload.slice(end + 1..);
-        let remote = Remote {
-            id: head.from,
-            member: head.member,
-            identity: message.headers.get("Tidings-Identity")?.to_owned(),
-            node: message.headers.get("Tidings-Node")?.to_owned(),
-        };
-        (end <= HEAD_BYTES_MAX).then_some(Incoming::Frame(remote, head.frame))
-    }))
+    let frame = wire::decode(&message.headers, payload);
+    Ok(frame.map(|(remote, frame)| Incoming::Frame(remote, frame)))
 }
 
 async fn members(
@@ -363,10 +315,6 @@ async fn restart_after_crash(starter: Option<&Starter>) -> Infallible {
     }
 }
 
-/// The identity of a client whose node has no identities.
-pub(super) const UNVERIFIED: &str = "unverified";
 pub(super) const EVERYBODY: &str = "every user of the cluster's machines, and whoever else reaches \
     the client port or HTTP port of a node, could call this server with your rights";
-/// Includes the headers of the message.
-const HEAD_BYTES_MAX: usize = 1024;
 const TICK: Duration = Duration::from_millis(100);
