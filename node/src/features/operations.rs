@@ -42,6 +42,7 @@ impl Operation {
         SUBMIT_JOB,
         WORK,
         ATTACH,
+        USE_SHARED_SERVER,
         COUNT_JOBS,
         SEE_JOB,
         WITHDRAW_JOB,
@@ -196,6 +197,14 @@ pub(crate) const WORK: Operation = Operation {
 const ATTACH: Operation = Operation {
     http: &["POST /v1/mcp/agents"],
     ..Operation::new("Attach an MCP agent", &[&[Subscribe], &[Work]])
+};
+
+const USE_SHARED_SERVER: Operation = Operation {
+    http: &["/mcp/{name}"],
+    ..Operation::new(
+        "Use a shared MCP server",
+        &[&[Publish], &[Subscribe], &[ViewScope, ViewMembers]],
+    )
 };
 
 pub(crate) const COUNT_JOBS: Operation = Operation {

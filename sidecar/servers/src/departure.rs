@@ -24,6 +24,7 @@ pub(crate) async fn drain(node: &Node, clients: &Clients) {
         let _ = tokio::join!(
             timeout(period, node.drain_claims()),
             clients.drain(),
+            timeout(period, clients.shared_calls().finished()),
             timeout(period, workers_are_idle),
             node.hand_over(KEPT_HAND_OVER_MAX),
             node.hand_over_jobs(period),
@@ -50,12 +51,14 @@ pub(crate) async fn shut_down(node: &Node, clients: &Clients) -> DrainJobs {
     let claims = timeout(CLAIM_RELEASE_MAX, node.drain_claims());
     let _ = tokio::join!(
         claims,
+        timeout(JOB_HAND_OVER_MAX, clients.shared_calls().finished()),
         with_progress(node, clients, node.hand_over_jobs(JOB_HAND_OVER_MAX))
     );
     clients.streams().give_up(node);
     if let Some(warning) = clients.streams().cut().warning() {
         warn!("{warning}");
     }
+    clients.shared_calls().close().await;
     node.leave().await;
     DrainJobs::of(node)
 }

@@ -26,6 +26,7 @@ mod process_usage;
 mod route_table;
 mod routes;
 mod server;
+mod sharing;
 mod stall_timeout;
 mod state;
 #[cfg(test)]
@@ -53,6 +54,7 @@ use feeds::Feeds;
 use host_policy::HostPolicy;
 use overview::Overviews;
 use route_table::RouteTable;
+use sharing::HostSessions;
 use state::HttpState;
 use tidings::Node;
 
@@ -117,6 +119,10 @@ pub(crate) fn serve_all(
     let state = HttpState {
         node: node.clone(),
         mcp: Mcp::new(node, config.mcp, &publishers, &watchers, &builder),
+        hosts: Arc::new(HostSessions::new(
+            builder.clone(),
+            clients.shared_calls().clone(),
+        )),
         overviews: Overviews::start(node, clients, &certificate, &builder),
         certificate,
         builder,

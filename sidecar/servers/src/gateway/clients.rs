@@ -17,10 +17,11 @@ use tidings::{Node, NodeId};
 use tokio::sync::{OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::config::GatewayConfig;
+use super::config::{Advertise, GatewayConfig};
 use super::protocol::info::{Announcement, Info};
 use super::transport::close_reason::CloseReason;
 use crate::api::Owner;
+use crate::common::call_drain::CallDrain;
 use crate::common::stream_drain::StreamDrain;
 use connection_record::{ConnectionRecord, ConnectionSnapshot, Counts};
 
@@ -56,6 +57,7 @@ pub(super) struct Inner {
     pub(super) drain_asked: CancellationToken,
     pub(super) drained: OnceCell<()>,
     streams: StreamDrain,
+    shared_calls: CallDrain,
 }
 
 /// The connected clients, and what is remembered of others.
@@ -80,7 +82,8 @@ pub(crate) struct Totals {
 impl Clients {
     /// Creates the list of clients, empty, for a gateway whose TCP listener has this address.
     pub fn new(node: &Node, config: GatewayConfig, listens: Option<SocketAddr>) -> Self {
-        let listeners = listens.map(|listens| config.advertise.listeners(listens, node.addr()));
+        let addr = Advertise::known_addr(node);
+        let listeners = listens.map(|listens| config.advertise.listeners(listens, addr));
         let inner = Inner {
             config: Arc::new(config),
             listens,
@@ -94,6 +97,7 @@ impl Clients {
             drain_asked: CancellationToken::new(),
             drained: OnceCell::new(),
             streams: StreamDrain::default(),
+            shared_calls: CallDrain::default(),
             node: node.clone(),
         };
         Self {

@@ -72,7 +72,8 @@ impl HostPolicy {
             let problem = "pages of other sites may not send requests to this node; `gateway.origins` lets them read";
             return Err(Error::new(StatusCode::FORBIDDEN, problem));
         }
-        let is_mcp = request.uri().path() == MCP_PATH;
+        let below_mcp = request.uri().path().strip_prefix(MCP_PATH);
+        let is_mcp = below_mcp.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         let is_change = !request.method().is_safe() && is_of_a_page(request.headers(), is_mcp);
         if is_change && is_job_button(request) {
             // A foreign page is of the node's origin if its own name resolves to the node. It has no

@@ -14,6 +14,7 @@ mod kept;
 mod lists;
 mod mcp;
 mod mcp_batch;
+mod mcp_shared;
 mod messages;
 mod node;
 mod operations;
@@ -34,6 +35,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     kept::add_routes(table);
     lists::add_routes(table);
     mcp::add_routes(table);
+    mcp_shared::add_routes(table);
     messages::add_routes(table);
     node::add_routes(table);
     operations::add_routes(table);

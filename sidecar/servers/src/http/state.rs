@@ -9,6 +9,7 @@ use super::config::MetricsConfig;
 use super::feeds::Feeds;
 use super::overview::Overviews;
 use super::process_usage::ProcessUsage;
+use super::sharing::HostSessions;
 use crate::auth::Identities;
 use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
@@ -35,6 +36,8 @@ pub(super) struct HttpState {
     pub(super) overviews: Arc<Overviews>,
     /// The node as an MCP server.
     pub(super) mcp: Mcp,
+    /// The hosts that use shared MCP servers.
+    pub(super) hosts: Arc<HostSessions>,
     pub(super) clients: Clients,
     /// The gateway whose clients connect here, if they can.
     pub(super) gateway: Option<Gateway>,

@@ -27,6 +27,7 @@ fn role(rights: &[Right], has_subjects: bool) -> RoleConfig {
         topics.extend(has_subjects.then_some("$TIDINGS.>"));
         if rights.contains(&right) {
             topics.extend(["t.>", "stream.>", "mcp.>", "agent.>", "mail.>"]);
+            topics.push("mcp-share.>");
         }
         topics
     };
@@ -138,7 +139,7 @@ async fn every_route_tool_and_resource_has_a_row() {
                 .unwrap()
                 .keys()
                 .map(|method| match path.as_str() {
-                    "/mcp" => path.clone(),
+                    "/mcp" | "/mcp/{name}" => shape(path),
                     _ => format!("{} {}", method.to_uppercase(), shape(path)),
                 }),
         );

@@ -58,6 +58,7 @@ impl Probe {
                 ("{slots}", "1"),
                 ("{token}", "1"),
                 ("{report}", "done"),
+                ("{name}", "files"),
                 ("{file}", "main.js"),
             ];
             values.iter().fold(text.to_owned(), |text, (name, value)| {
@@ -267,6 +268,7 @@ fn body_of(request: &str) -> &'static str {
         "$TIDINGS.job.change" => r#"{"action":"{action}","pattern":"{topic}"}"#,
         "$TIDINGS.job.list" => r#"{"pattern":"{topic}"}"#,
         "PUT /v1/topics/{topic}" => r#"{"description":"d"}"#,
+        "/mcp/{name}" => r#"{"jsonrpc":"2.0","id":1,"method":"initialize"}"#,
         "POST /v1/mcp/agents" => r#"{"name":"a"}"#,
         "publish" | "request" | "submit_job" => r#"{"topic":"{topic}","payload":"x"}"#,
         "subscribe" => r#"{"topics":["{topic}"]}"#,

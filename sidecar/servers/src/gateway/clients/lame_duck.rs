@@ -14,6 +14,7 @@ use tracing::info;
 
 use super::Clients;
 use super::connection_record::ConnectionRecord;
+use crate::common::call_drain::CallDrain;
 use crate::common::stream_drain::StreamDrain;
 
 impl Clients {
@@ -44,6 +45,10 @@ impl Clients {
 
     pub(crate) fn streams(&self) -> &StreamDrain {
         &self.inner.streams
+    }
+
+    pub(crate) fn shared_calls(&self) -> &CallDrain {
+        &self.inner.shared_calls
     }
 
     async fn send_away(&self) {
