@@ -25,6 +25,8 @@ pub mod join;
 pub mod listeners;
 pub mod log;
 mod mcp;
+#[doc(hidden)]
+pub mod mcp_json;
 pub mod operations;
 mod otlp;
 pub mod policy;
