@@ -54,8 +54,7 @@ pub(crate) struct SignArgs {
     /// [default: ca, or if that does not exist, the one that `tidings init` has made]
     #[arg(long, value_name = "DIR")]
     ca_dir: Option<PathBuf>,
-    /// Sign the policy even if it is empty, or removes the last identities. Nodes without identities of
-    /// their own then admit everybody
+    /// Sign the policy even if it is empty. Nodes without identities of their own then admit everybody
     #[arg(long)]
     allow_empty: bool,
 }
@@ -107,6 +106,13 @@ impl SourceArgs {
 
 fn sign(args: &SignArgs) -> anyhow::Result<()> {
     let (policy, text) = args.policy.read()?;
+    // A failed export leaves an empty file.
+    ensure!(
+        args.allow_empty || !policy.is_empty(),
+        "the policy in {} is empty, so it would remove all identities and rules, which may open the \
+         cluster to everybody; if you want that, add --allow-empty",
+        args.policy.source.display()
+    );
     let ca_dir = args.ca_dir.clone().unwrap_or_else(default_ca_dir);
     // Locking fails if the directory is missing. Reading it then gives the clearer error.
     let _lock = files::lock(&ca_dir);
@@ -114,9 +120,6 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
     let path = ca_dir.join(SignedPolicy::FILE);
     // The version is the time of signing, so a damaged file can be replaced.
     let before = read_signed(&path).ok();
-    if !args.allow_empty {
-        check_is_whole(&args.policy.source, &policy, before.as_ref())?;
-    }
     let signed = authority.sign_policy(before.as_ref(), &text, SystemNet.unix_time())?;
     let has_secret = policy
         .keys
@@ -126,6 +129,12 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
     let mode = if has_secret { PRIVATE } else { PUBLIC };
     let file = (SignedPolicy::FILE, signed.as_bytes(), mode);
     files::write(&ca_dir, &[file], true)?;
+    if before.as_ref().is_some_and(has_identities) && !has_identities(&signed) {
+        output::write_stderr(
+            "warning: this policy removes all identities, so nodes without their own admit everybody; \
+             to undo that, sign the previous file again",
+        );
+    }
     warn_of_unmoved_nodes(&ca_dir);
     if has_secret {
         // A node that runs from this directory must read the file, also if root has signed it.
@@ -148,26 +157,8 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
     ))
 }
 
-/// Refuses what a failed export leaves: an empty file, or one that ends before its identities.
-fn check_is_whole(
-    path: &Path,
-    source: &Source,
-    before: Option<&SignedPolicy>,
-) -> anyhow::Result<()> {
-    const RISK: &str =
-        "which may open the cluster to everybody; if you want that, add --allow-empty";
-    let path = path.display();
-    ensure!(
-        !source.is_empty(),
-        "the policy in {path} is empty, so it would remove all identities and rules, {RISK}"
-    );
-    let before = before.and_then(|signed| ShownPolicy::of(signed).ok());
-    let had_identities = before.is_some_and(|before| !before.rules.access.identities.is_empty());
-    ensure!(
-        !had_identities || !source.policy.access.identities.is_empty(),
-        "the policy in {path} would remove all identities of the last one, {RISK}"
-    );
-    Ok(())
+fn has_identities(signed: &SignedPolicy) -> bool {
+    ShownPolicy::of(signed).is_ok_and(|shown| !shown.rules.access.identities.is_empty())
 }
 
 async fn show(args: &ShowArgs) -> anyhow::Result<()> {

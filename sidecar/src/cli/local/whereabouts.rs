@@ -7,7 +7,7 @@ use tidings::jobs::count_unfinished;
 use super::node::{LocalNode, config_in};
 use crate::cli::output;
 use crate::cli::run::background::Background;
-use crate::cli::setup::place::Place;
+use crate::cli::setup::place::{Place, shell_word};
 use crate::cli::setup::state_dir::StateDir;
 
 /// Something that users may not expect of a node's directory.
@@ -58,8 +58,8 @@ pub(crate) fn notes(node: &LocalNode, is_running: bool) -> Vec<Note> {
         notes.push(Note {
             fact: format!("{} has {jobs} that this node does not see.", dir.display()),
             remedy: format!(
-                "To go back there, stop the node, and start it once with XDG_STATE_HOME='{}'.",
-                state.path.parent().unwrap_or(&state.path).display()
+                "To go back there, stop the node, and start it once with `XDG_STATE_HOME={}`.",
+                shell_word(state.path.parent().unwrap_or(&state.path))
             ),
         });
     }

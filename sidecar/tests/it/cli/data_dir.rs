@@ -170,7 +170,7 @@ fn start_status_and_doctor_say_where_the_jobs_are() {
     let jobs = format!("{usual}/tidings has 1 unfinished job");
     has(&with(other, "start"), &[&jobs]);
     user.stop();
-    let remedy = format!("XDG_STATE_HOME='{usual}'");
+    let remedy = format!("XDG_STATE_HOME={usual}");
     for command in ["status", "start", "status", "doctor"] {
         has(&with("", command), &[&jobs, &remedy, "environment names"]);
     }

@@ -11,7 +11,7 @@ const ROLE: &str = "[roles.all]\n";
 const IDENTITY: &str = "[[identities]]\nname = 'a'\nrole = 'all'\nanonymous = true\n";
 
 #[test]
-fn policy_that_is_empty_or_drops_all_identities_needs_a_flag() {
+fn empty_policy_needs_a_flag_and_dropping_all_identities_warns() {
     let ca = Ca::create();
     let source = ca.at("policy.toml");
     let sign = ["policy", "sign", &source, "--ca-dir", &ca.at("ca")];
@@ -30,7 +30,9 @@ fn policy_that_is_empty_or_drops_all_identities_needs_a_flag() {
         fs::write(&source, policy).unwrap();
         printed(&sign);
     }
-    is_refused(ROLE);
+    fs::write(&source, ROLE).unwrap();
+    assert!(text(&output(&sign).stderr).contains("warning: this policy removes all identities"));
+    is_refused("");
     printed(&[&sign[..], &["--allow-empty"]].concat());
 }
 

@@ -11,6 +11,7 @@ use tidings_servers::api::CheckupAnswer;
 use super::finding::{Finding, fine, list};
 use crate::cli::local::node::LocalNode;
 use crate::cli::local::whereabouts::{self, Note};
+use crate::cli::setup::place::shell_word;
 
 pub(super) fn storage(checkup: &CheckupAnswer) -> impl Iterator<Item = Finding> {
     let remedy = "Unless that is intended, stop the node and give it its own data_dir.";
@@ -73,7 +74,7 @@ fn files_of_root(node_dir: &Path, data_dir: &Path) -> Option<Finding> {
         "The node's user has no permission for data that belongs to root: {}.",
         list(paths.iter().map(|path| path.display()))
     );
-    let data_dir = data_dir.display();
-    let remedy = format!("Run `chown -R {user} '{data_dir}'` as root, and start the node again.");
+    let data_dir = shell_word(data_dir);
+    let remedy = format!("Run `chown -R {user} {data_dir}` as root, and start the node again.");
     (user != 0 && !paths.is_empty()).then(|| fine("data", fact).fail(remedy))
 }
