@@ -11,10 +11,11 @@
 mod convert;
 pub(crate) mod environment;
 pub(crate) mod file;
-mod host_names;
+pub(crate) mod host_names;
 mod known;
 mod layer;
 mod open_telemetry;
+pub(crate) mod pasted;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -98,6 +99,8 @@ pub(crate) struct Settings {
     /// Variables that begin with `TIDINGS_` and set nothing, each with the one that was
     /// probably meant. They are not an error, because other programs may use such names.
     pub(crate) unknown_variables: Vec<String>,
+    /// Why the name in `advertise` has no address now. `config` lacks the setting then.
+    pub(crate) unresolved: Option<anyhow::Error>,
 }
 
 /// Advice for a configuration with seeds but without certificates.
@@ -145,7 +148,7 @@ impl SettingsArgs {
         let layers = file.into_iter().chain(variables).chain(self.flags()?);
         let mut layers: Vec<_> = layers.collect();
         layers.splice(..0, open_telemetry::read(&environment, &layers));
-        host_names::resolve(&mut layers, host_names::system_lookup)?;
+        let unresolved = host_names::resolve(&mut layers, host_names::system_lookup)?;
         let (mut config, link_options, identity) = combine(layers)?;
         config.access = access;
         Ok(Settings {
@@ -154,6 +157,7 @@ impl SettingsArgs {
             identity,
             token_keys,
             unknown_variables,
+            unresolved,
         })
     }
 

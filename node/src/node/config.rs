@@ -1,4 +1,4 @@
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -29,14 +29,15 @@ pub struct Config {
     /// open it.
     pub listen: SocketAddr,
     /// The address that the node announces to others. Default: `listen`, or if that is `0.0.0.0` or
-    /// `::`, the address from which this machine reaches its seeds or the default route.
+    /// `::`, the address from which this machine reaches its seeds or the default route. Without a
+    /// network, the node announces its last address, or else loopback.
     pub advertise: Option<SocketAddr>,
     /// Addresses of other nodes of the cluster, as `host:port`. The node looks names up every
     /// second until it has found a peer, and then every ten seconds. Its own address does no harm
     /// here. Default none: the node waits until others find it.
     pub seeds: Vec<Seed>,
     /// The directory for what must survive a restart: the last incarnation, the addresses of peers,
-    /// revocation lists, the policy, schemas, kept messages and jobs. Default none.
+    /// revocation lists, the policy, schemas, kept messages and jobs. Each node needs its own. Default none.
     ///
     /// Without it, the incarnation is the wall clock. If the clock has stepped back, the node has
     /// to start again ([`Node::outdated`](crate::Node::outdated)). The node learns the revocations
@@ -191,38 +192,6 @@ impl Config {
         }
     }
 
-    /// Returns the address to bind, and the one to announce if it is another. `source_addr` returns
-    /// the address from which this machine reaches a target.
-    ///
-    /// # Errors
-    /// When the machine has no route that shows at which address others reach it.
-    pub(crate) fn own_addrs(
-        &self,
-        source_addr: impl Fn(SocketAddr) -> Option<IpAddr>,
-        has_ipv6: bool,
-    ) -> Result<(SocketAddr, Option<SocketAddr>), ConfigError> {
-        let mut listen = self.listen;
-        let seeds = || self.seeds.iter().filter_map(Seed::addr);
-        let advertise = match self.advertise {
-            None if listen.ip().is_unspecified() => {
-                let sources: Vec<_> = seeds().chain(FAR_AWAY).filter_map(source_addr).collect();
-                // Loopback is right only for a cluster on one machine without a network.
-                let source = sources.iter().find(|ip| !ip.is_loopback());
-                let source = source.or(sources.first());
-                let source = source.ok_or(ConfigError::Advertise(listen))?;
-                Some((*source, listen.port()).into())
-            }
-            given => given,
-        };
-        // A socket for IPv4 does not reach IPv6, but one for `::` reaches both.
-        let needs_ipv6 = advertise.is_some_and(|addr| addr.is_ipv6())
-            || has_ipv6 && seeds().any(|seed| seed.is_ipv6());
-        if listen.ip() == Ipv4Addr::UNSPECIFIED && needs_ipv6 {
-            listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
-        }
-        Ok((listen, advertise))
-    }
-
     /// Returns the name of a node that runs with this identity.
     pub(crate) fn name_with(&self, identity: Option<&Identity>) -> NodeId {
         let certified = identity.map(|identity| identity.name().clone());
@@ -236,16 +205,6 @@ impl Config {
         self.cluster.clone().or(certified).unwrap_or_default()
     }
 }
-
-/// Addresses for documentation (RFC 5737, RFC 3849), which no machine has. They are reached through
-/// the default route. Nothing is ever sent there.
-const FAR_AWAY: [SocketAddr; 2] = [
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), PORT),
-    SocketAddr::new(
-        IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
-        PORT,
-    ),
-];
 
 #[cfg(test)]
 mod tests {
@@ -272,44 +231,6 @@ mod tests {
             seeds: seeds.iter().map(|seed| seed.parse().unwrap()).collect(),
             ..Config::default()
         }
-    }
-
-    #[test]
-    fn node_that_listens_everywhere_announces_the_address_that_leads_out() {
-        let chosen = |machine_ips: &[&str], seeds: &[&str]| {
-            let config = config("0.0.0.0:7946", None, seeds);
-            assert_eq!(config.check(Some(&identity())), Ok(()));
-            let source_addr = |target: SocketAddr| {
-                let machine_ips = machine_ips
-                    .iter()
-                    .map(|addr: &&str| addr.parse::<IpAddr>().unwrap());
-                let mut fitting = machine_ips.filter(|ip| ip.is_ipv4() == target.is_ipv4());
-                fitting.find(|ip| ip.is_loopback() == target.ip().is_loopback())
-            };
-            let (listen, advertise) = config.own_addrs(source_addr, true)?;
-            Ok::<_, ConfigError>((listen.to_string(), advertise.unwrap().to_string()))
-        };
-        let both = |listen: &str, advertise: &str| Ok((listen.to_owned(), advertise.to_owned()));
-        let all = ["127.0.0.1", "10.0.0.5", "::1", "2001:db8::5"].as_slice();
-        assert_eq!(chosen(all, &[]), both("0.0.0.0:7946", "10.0.0.5:7946"));
-        assert_eq!(
-            chosen(all, &["[2001:db8::2]:1"]),
-            both("[::]:7946", "[2001:db8::5]:7946")
-        );
-        assert_eq!(
-            chosen(&all[2..], &[]),
-            both("[::]:7946", "[2001:db8::5]:7946")
-        );
-        assert_eq!(
-            chosen(all, &["127.0.0.2:1"]),
-            both("0.0.0.0:7946", "10.0.0.5:7946")
-        );
-        assert_eq!(
-            chosen(&all[..1], &["127.0.0.2:1"]),
-            both("0.0.0.0:7946", "127.0.0.1:7946")
-        );
-        let refused = chosen(&all[..1], &[]).unwrap_err();
-        assert!(refused.to_string().contains("--advertise"), "{refused}");
     }
 
     #[test]

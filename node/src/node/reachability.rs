@@ -7,10 +7,11 @@ use futures_util::future::{join, join_all};
 use serde::{Deserialize, Serialize};
 use tidings_identity::{NodeId, NodeRun};
 use tidings_transport::{Diagnosis, LinkPath, Transport, Verdict};
+use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use super::Node;
 use super::seeds::Seed;
+use super::{Node, own_addrs};
 
 /// Whether a node reaches its seeds and lost peers, or why not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +22,9 @@ pub struct Reachability {
     pub seeds: Vec<TestedSeed>,
     /// The peers that went down recently without announcing it.
     pub lost_peers: Vec<LostPeer>,
+    /// Whether the node has no live peer, and its machine has no route to a seed and no default route.
+    #[serde(default)]
+    pub offline: bool,
 }
 
 /// A seed and the result of its test.
@@ -85,7 +89,38 @@ impl Node {
                 tested.diagnosis = peer.diagnosis.clone();
             }
         }
-        Reachability { seeds, lost_peers }
+        Reachability {
+            offline: self.is_offline(&lost_peers),
+            seeds,
+            lost_peers,
+        }
+    }
+
+    /// Tests a seed that need not be in the settings, without linking to it. It takes a few seconds.
+    pub async fn test_seed(&self, seed: &Seed) -> Diagnosis {
+        let Some(transport) = self.transport() else {
+            return Diagnosis::new(Verdict::Refused, "this node has no certificate");
+        };
+        let found = timeout(LOOKUP_MAX, lookup_host(seed.as_str())).await;
+        let mut addrs: Vec<_> = found.into_iter().flatten().flatten().collect();
+        if seed.addr().is_none() {
+            let stand_in = transport.name_seed(seed.as_str(), &addrs);
+            addrs.extend(stand_in.filter(|_| addrs.is_empty()));
+        }
+        let all = join_all(addrs.into_iter().map(|addr| self.diagnose(transport, addr))).await;
+        let best = all.into_iter().min_by_key(|diagnosis| diagnosis.verdict);
+        best.unwrap_or_else(|| Diagnosis::new(Verdict::Unresolved, "the name does not resolve"))
+    }
+
+    fn is_offline(&self, lost_peers: &[LostPeer]) -> bool {
+        let config = self.config();
+        let mut targets = self.inner.search.addrs().borrow().clone();
+        targets.extend(lost_peers.iter().map(|peer| peer.addr));
+        // A node behind a proxy needs no route to its peers.
+        config.links.proxy.is_none()
+            && !config.listen.ip().is_loopback()
+            && !self.view().has_live_peer()
+            && own_addrs::is_offline(&targets, &*self.inner.net)
     }
 
     async fn diagnose_seed(&self, transport: &Transport, seed: &Seed) -> Diagnosis {
@@ -156,5 +191,7 @@ impl Node {
 
 /// The addresses that all callers together may test at a time. Further ones wait.
 pub(super) const DIAGNOSES_MAX: usize = 64;
+/// Long enough for the resolver to try a second name server.
+const LOOKUP_MAX: Duration = Duration::from_secs(6);
 /// Shorter than the time for which `tidings doctor` waits.
 const DIAGNOSIS_MAX: Duration = Duration::from_secs(8);

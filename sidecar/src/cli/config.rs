@@ -25,6 +25,9 @@ pub(crate) struct CheckArgs {
 /// Prints the settings as TOML, in the form of a settings file.
 pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
     let mut settings = args.settings.load()?;
+    if let Some(error) = settings.unresolved {
+        return Err(error);
+    }
     let damaged = settings.identity.as_mut().map(Identity::take_damaged);
     if let Some((_, error)) = damaged.into_iter().flatten().next() {
         return Err(error).context("tls_dir");

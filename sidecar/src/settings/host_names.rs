@@ -23,26 +23,40 @@ pub(crate) fn system_lookup(address: &Address) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Replaces each name with its IP address, unless a later layer replaces the setting.
-pub(crate) fn resolve(layers: &mut [Layer], lookup: Lookup) -> anyhow::Result<()> {
+///
+/// A member must also start offline. So if `advertise` stands in a file beside `tls_dir` and its
+/// lookup fails, the setting is dropped and the failure is returned.
+pub(super) fn resolve(
+    layers: &mut [Layer],
+    lookup: Lookup,
+) -> anyhow::Result<Option<anyhow::Error>> {
+    let mut unresolved = None;
     for key in FOR_PEERS.into_iter().chain(FOR_CLIENTS) {
         let pointer = format!("/{}", key.replace('.', "/"));
         let last = layers.iter_mut().rev().find_map(|layer| {
+            let is_optional = key == "advertise" && layer.values.get("tls_dir").is_some();
             let value = layer.values.pointer_mut(&pointer)?;
-            (!is_empty(value)).then_some((&layer.source, value))
+            (!is_empty(value)).then_some((&layer.source, value, is_optional))
         });
-        if let Some((source, value)) = last
+        if let Some((source, value, is_optional)) = last
             && let Some(named) = value.as_str().and_then(|text| parse_named(key, text))
         {
             let addr = choose(key, &named, lookup);
-            let addr = addr.with_context(|| format!("in {source}: {key}: {:?}", named.host))?;
-            *value = addr.to_string().into();
+            let addr = addr.with_context(|| format!("in {source}: {key}: {:?}", named.host));
+            *value = match addr {
+                Err(error) if is_optional && error.is::<io::Error>() => {
+                    unresolved = Some(error);
+                    "".into()
+                }
+                addr => addr?.to_string().into(),
+            };
         }
     }
-    Ok(())
+    Ok(unresolved)
 }
 
 /// Parses an address that needs a lookup. It needs a port, or a mistyped `none` would be a host.
-fn parse_named(key: &str, text: &str) -> Option<Address> {
+pub(crate) fn parse_named(key: &str, text: &str) -> Option<Address> {
     let rules = AddressRules {
         port: None,
         ..address_rules(key)?
@@ -84,7 +98,7 @@ mod tests {
         let layer = |text: &&str| Layer::single("here".into(), key, (*text).into());
         let mut layers: Vec<_> = texts.iter().map(layer).collect();
         match resolve(&mut layers, lookup) {
-            Ok(()) => layers[0].values.to_string(),
+            Ok(_) => layers[0].values.to_string(),
             Err(error) => format!("{error:#}"),
         }
     }

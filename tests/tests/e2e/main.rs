@@ -4,6 +4,7 @@
 //! No test limits how long something may take. Each waits for an outcome, up to
 //! [`tidings_tests::DEADLINE`].
 
+mod addresses;
 mod agents;
 mod claims;
 mod cluster;

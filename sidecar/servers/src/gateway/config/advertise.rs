@@ -22,6 +22,21 @@ pub enum Advertise {
 }
 
 impl Advertise {
+    /// Returns the node's address, unless it is loopback only because the node has started offline.
+    /// The clients of other machines must not be sent there.
+    pub(crate) fn known_addr(node: &tidings::Node) -> Option<SocketAddr> {
+        let config = node.config();
+        let mut seeds = config
+            .seeds
+            .iter()
+            .filter_map(|seed| seed.as_str().parse::<SocketAddr>().ok());
+        let may_be_loopback = config.advertise.is_some()
+            || !config.listen.ip().is_unspecified()
+            || seeds.any(|seed| seed.ip().is_loopback());
+        node.addr()
+            .filter(|addr| may_be_loopback || !addr.ip().is_loopback())
+    }
+
     /// Returns the addresses to announce, for a gateway that listens
     /// at `listens` and a node that its peers reach at `node`.
     pub(crate) fn listeners(
