@@ -5,6 +5,7 @@
 
 pub(crate) mod background;
 pub(super) mod dev;
+pub(super) mod process_file;
 pub(super) mod run_lock;
 mod systemd;
 
@@ -106,7 +107,11 @@ async fn run_once(
         identity,
         token_keys,
         unknown_variables,
+        unresolved,
     } = args.settings.load()?;
+    if let Some(error) = unresolved {
+        warn!("advertising this machine's own address, because the name has none: {error:#}");
+    }
     if let Some(later) = later {
         config.node.incarnation_min = config.node.incarnation_min.max(later.get() + 1);
     }
@@ -139,10 +144,11 @@ async fn run_once(
     if let Err(error) = raised {
         warn!(%error, "cannot raise the limit on open files");
     }
+    let data_dir = sidecar.node().config().data_dir.as_deref();
+    let process_file = data_dir.and_then(process_file::hold);
     log_listening(&sidecar, clients_wanted);
 
     let node = sidecar.node();
-    let _lock = node.config().data_dir.as_deref().and_then(run_lock::hold);
     if let Some(background) = args.background() {
         background.announce(&Listeners {
             client: sidecar.client_addr(),
@@ -184,6 +190,9 @@ async fn run_once(
             return Ok(End::Exit(stop.exit_code()));
         }
     };
+    if let Some(file) = &process_file {
+        process_file::record_end(file, &jobs);
+    }
     info!("left");
     if let Some(problem) = jobs.problem().filter(|_| clients.is_draining()) {
         error!("the drain is incomplete: {problem}");
@@ -209,6 +218,7 @@ async fn reload(sidecar: Sidecar, settings: SettingsArgs, mut reloads: Signal) {
         reloads.recv().await;
         sidecar.reload_and_report().await;
         let (settings, identities) = (settings.clone(), sidecar.identities().clone());
+        let was_open = identities.is_open();
         // The files may be on a slow disk, and ending many subscriptions takes time.
         let reloading = spawn_blocking(move || {
             let settings = settings.load()?;
@@ -217,6 +227,9 @@ async fn reload(sidecar: Sidecar, settings: SettingsArgs, mut reloads: Signal) {
             anyhow::Ok(identities.replace_with_keys(access, keys)?)
         });
         match reloading.await {
+            Ok(Ok(())) if !was_open && sidecar.identities().is_open() => warn!(
+                "reloaded identities and roles; that has removed all identities, so every client may do everything"
+            ),
             Ok(Ok(())) => info!("reloaded identities and roles"),
             Ok(Err(error)) => error!(
                 "cannot reload identities and roles, the present ones stay in force: {error:#}"

@@ -1,17 +1,25 @@
-//! `tidings init`, `join` and `token` make a machine a node of a cluster.
+//! `tidings init`, `join` and `token` make a machine a node of a cluster, and `leave` resets it.
 //!
 //! `init` and `join` write the files that an operator could write by hand, and then start `tidings
-//! run`. They never replace settings, a key, or a certificate that is still valid.
+//! run`. They never replace a key or a certificate that is still valid, and they change existing
+//! settings only if the node would not find its cluster or its data.
 
 mod addresses;
+mod control;
 mod init;
 mod join;
+mod leave;
+mod lone_node;
+mod membership;
+mod moving;
 mod node_args;
 pub(crate) mod place;
+mod settings_file;
 pub(crate) mod state_dir;
 mod token;
 pub(crate) mod validity;
 
 pub(crate) use init::{InitArgs, init};
 pub(crate) use join::{JoinArgs, join};
+pub(crate) use leave::{LeaveArgs, leave};
 pub(crate) use token::{TokenArgs, token};

@@ -219,6 +219,7 @@ impl HttpArgs {
         let is_repeatable = !is_post || is_for_events;
         let needs_new_node =
             (is_post && is_for_events) || request.url().path().ends_with("/v1/claims");
+        let is_checkup = request.url().path().ends_with("/v1/checkup");
         let has_credentials = request.headers().contains_key(AUTHORIZATION);
         let answer = client.execute(request).await;
         let answer = answer.map_err(|error| failure(node, error, is_repeatable))?;
@@ -237,6 +238,9 @@ impl HttpArgs {
             | StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::GATEWAY_TIMEOUT => temporary(refusal),
             StatusCode::UNAUTHORIZED if !has_credentials => refusal.context(MISSING_CREDENTIALS),
+            StatusCode::FORBIDDEN if is_checkup => {
+                refusal.context("`doctor` needs a role with `view = \"everything\"`")
+            }
             StatusCode::NOT_FOUND if needs_new_node => {
                 refusal.context("the node may be older than this program, and need an upgrade")
             }

@@ -8,8 +8,8 @@ use tidings::config::{Net, SystemNet};
 use tidings_servers::Config;
 use tidings_servers::listeners::PortTaken;
 
-/// Fails if another program has one of the node's ports.
-pub(super) fn check_ports(config: &Config, is_issuer: bool) -> anyhow::Result<()> {
+/// Fails if another program has one of the node's ports. The `freed` ones will be free in time.
+pub(super) fn check_ports(config: &Config, is_issuer: bool, freed: &[u16]) -> anyhow::Result<()> {
     let listen = config.node.listen;
     let explain = |error: io::Error, taken: PortTaken| match error.kind() {
         ErrorKind::AddrInUse => taken.into(),
@@ -20,7 +20,7 @@ pub(super) fn check_ports(config: &Config, is_issuer: bool) -> anyhow::Result<()
         TcpListener::bind(listen).map_err(|error| explain(error, PortTaken::tcp(listen)))?;
     }
     for (flag, addr) in [("--client", config.client), ("--http", config.http)] {
-        if let Some(addr) = addr {
+        if let Some(addr) = addr.filter(|addr| !freed.contains(&addr.port())) {
             let advice = || format!("cannot listen on {addr}; choose another address with {flag}");
             TcpListener::bind(addr).with_context(advice)?;
         }

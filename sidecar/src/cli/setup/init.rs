@@ -12,14 +12,14 @@ use tidings_servers::tls::files::{self, CA, CA_KEY, NODE, PRIVATE, PUBLIC};
 use super::node_args::NodeArgs;
 use super::place::Place;
 use super::validity::{VALID_MIN, ValidityArgs};
-use super::{addresses, token};
+use super::{addresses, settings_file, token};
 use crate::cli::output;
 
 /// Create a cluster with this machine as its first node, and print the line that joins others
 ///
 /// The command creates the authority, a certificate and the settings, and starts the node: as a
 /// service for root with the package installed, or else in the foreground. A second run changes none
-/// of them, and prints a new token.
+/// of them, and prints a new token. A node of `tidings start` restarts in the background, with its jobs.
 ///
 /// Certificates last for --valid-days, and renew themselves when half of that time is over.
 #[derive(Debug, Args)]
@@ -43,12 +43,15 @@ pub(crate) fn init(args: &InitArgs) -> anyhow::Result<()> {
     let (node, cluster, dir) = (identity.name(), identity.cluster(), place.dir.display());
     ensure!(
         Issuer::is_in(&place.tls) && args.cluster.as_ref().is_none_or(|asked| asked == cluster),
-        "{dir} holds node `{node}` of cluster `{cluster}`; a new cluster needs its own --dir"
+        "{dir} holds node `{node}` of cluster `{cluster}`; a new cluster needs its own --dir, or run \
+         `{}` first",
+        place.command("leave")
     );
     args.node.check_is(&identity, &place)?;
     if !place.settings.exists() {
-        place.write_settings(settings(args, &place)?)?;
+        settings_file::write(&place, settings(args, &place)?)?;
     }
+    settings_file::adopt_data(&place, &identity)?;
     output::write_stderr(format_args!(
         "Node `{node}` of cluster `{cluster}` {state} in {dir}."
     ));
@@ -56,7 +59,7 @@ pub(crate) fn init(args: &InitArgs) -> anyhow::Result<()> {
     if place.tls.join(CA_KEY).exists() {
         token::print(&place, Offer::Count(token::NODES), token::VALID_FOR)?;
     }
-    args.node.start(&place)
+    args.node.start(&place, false)
 }
 
 /// Creates the files that are missing. The certificate comes last: it marks the node as set up.
@@ -81,7 +84,7 @@ fn create(args: &InitArgs, place: &Place) -> anyhow::Result<Identity> {
     }
     let certificate = Issuer::open(tls)?.certify_own(&name, key)?;
     enable_renewal(tls)?;
-    place.write_settings(settings)?;
+    settings_file::write(place, settings)?;
     files::write(tls, &[(NODE, certificate.as_bytes(), PUBLIC)], false)?;
     Ok(Identity::load(tls)?)
 }

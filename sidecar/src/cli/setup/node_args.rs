@@ -1,16 +1,20 @@
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
+use rustix::process::Signal;
 use tidings::{Identity, NodeId};
 use tidings_servers::Config;
 
-use super::addresses;
+use super::lone_node::LoneNode;
 use super::place::Place;
 use super::state_dir::StateDir;
+use super::{addresses, control};
 use crate::cli::logging::LogFormat;
 use crate::cli::output;
+use crate::cli::run::background::Background;
 use crate::settings::SettingsArgs;
 
 /// The variable that may hold the token of `tidings join`.
@@ -70,15 +74,38 @@ impl NodeArgs {
         place: &Place,
         is_issuer: bool,
     ) -> anyhow::Result<(Config, toml::Table)> {
-        place.check_no_node_runs_alone()?;
-        let given = self.addresses();
+        let mut given = self.addresses();
+        let lone = LoneNode::find(place).and_then(|node| node.listeners);
+        if let Some(lone) = &lone {
+            // Release 0.3 records neither its version nor whether it has identities.
+            ensure!(
+                lone.shared || lone.version.is_none() || place.settings.exists(),
+                "the node of `tidings start` has identities, which new settings would lack; copy its \
+                 settings to {}, and repeat this command",
+                place.settings.display()
+            );
+            // Its clients must find it again.
+            let [.., client, http] = &mut given;
+            let text =
+                |addr: Option<SocketAddr>| addr.map_or("none".into(), |addr| addr.to_string());
+            client.get_or_insert(text(lone.client));
+            http.get_or_insert(text(lone.http));
+        }
         let config = SettingsArgs::of_addresses(given.clone()).load_alone()?;
         ensure!(
             config.node.listen.port() != 0,
             "other nodes must know this node's port; --listen needs another one than 0"
         );
         if !self.no_start && !place.settings.exists() {
-            addresses::check_ports(&config, is_issuer)?;
+            if lone.is_none() && self.dir.is_none() && !place.is_of_service() {
+                LoneNode::check_none_elsewhere(&config)?;
+            }
+            let freed = lone
+                .iter()
+                .flat_map(|lone| [lone.client, lone.http])
+                .flatten();
+            let freed: Vec<_> = freed.map(|addr| addr.port()).collect();
+            addresses::check_ports(&config, is_issuer, &freed)?;
         }
         let keys = ["listen", "advertise", "client", "http"].into_iter();
         let values = keys.zip(given);
@@ -92,7 +119,8 @@ impl NodeArgs {
         ensure!(
             self.node.as_ref().is_none_or(|node| node == name),
             "{dir} holds node `{name}`; another node on this machine needs its own --dir, --listen, \
-             --client and --http"
+             --client and --http. To replace the node, run `{}` first",
+            place.command("leave")
         );
         Ok(())
     }
@@ -102,13 +130,13 @@ impl NodeArgs {
         if place.settings.exists() && self.addresses().iter().any(Option::is_some) {
             let settings = place.settings.display();
             output::write_stderr(format_args!(
-                "warning: {settings} stays as it is; edit it to change addresses"
+                "warning: the addresses in {settings} stay as they are; edit the file to change them"
             ));
         }
     }
 
-    /// Starts the node, or tells the user how to start it.
-    pub(super) fn start(&self, place: &Place) -> anyhow::Result<()> {
+    /// Starts the node, or tells the user how to start it. A running node restarts if it has new seeds.
+    pub(super) fn start(&self, place: &Place, has_new_seeds: bool) -> anyhow::Result<()> {
         if self.dir.is_none()
             && self.client.is_none()
             && !place.is_of_service()
@@ -121,14 +149,30 @@ impl NodeArgs {
                 "This node is your user's own. To set up the system's service, run the command as root.",
             );
         }
+        let is_in_background = Background::in_dir(&place.dir).is_claimed();
+        if let Some(lone) = LoneNode::find(place) {
+            lone.retire(place)?;
+        } else if has_new_seeds && place.is_running() {
+            ensure!(
+                !self.no_start && (is_in_background || place.is_supervised()),
+                "the node still runs with its old seeds; stop it, and start it again"
+            );
+            control::stop(place, Signal::TERM)?;
+        }
         if place.is_running() {
             output::write_stderr("The node is already running. `tidings nodes` shows the cluster.");
             return Ok(());
         }
         if self.no_start {
-            let command = place.start_command();
+            let command = match is_in_background {
+                true => place.command("start"),
+                false => place.start_command(),
+            };
             output::write_stderr(format_args!("To start the node:  {command}"));
             return Ok(());
+        }
+        if is_in_background {
+            return control::start_in_background(place);
         }
         let mut run = Command::new(std::env::current_exe().context("cannot find this program")?);
         run.arg("run").env_remove(TOKEN_VARIABLE);
@@ -136,7 +180,7 @@ impl NodeArgs {
         if let Some(format) = self.log_format.to_possible_value() {
             run.args(["--log-format", format.get_name()]);
         }
-        place.start(run)
+        control::start(place, run)
     }
 
     fn addresses(&self) -> [Option<String>; 4] {

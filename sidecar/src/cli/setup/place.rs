@@ -1,36 +1,39 @@
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown};
-use std::os::unix::process::CommandExt;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use rustix::process::geteuid;
 use tidings::Identity;
+use tidings::config::check_data_dir;
+use tidings::errors::DataDirError;
+use tidings_servers::Config;
 use tidings_servers::join::Issuer;
-use tidings_servers::tls::files::{self, CA_KEY, NODE, NODE_KEY, PRIVATE, PUBLIC};
+use tidings_servers::tls::files::{CA, CA_KEY, NODE, NODE_KEY};
 
 use super::state_dir::{SETTINGS, StateDir};
-use crate::cli::output;
-use crate::cli::run::background::Background;
 use crate::cli::run::run_lock;
 use crate::settings::file::read_toml;
 
 /// The files of a node: in the places of the package's service, or in one directory.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Place {
     pub(crate) settings: PathBuf,
     /// The directory of `tls` and `data`.
     pub(crate) dir: PathBuf,
     pub(crate) tls: PathBuf,
     /// The user and group of the service, if the service owns the files.
-    service: Option<(u32, u32)>,
+    pub(super) service: Option<(u32, u32)>,
+    /// Whether commands need `--dir` to find the place.
+    is_named: bool,
 }
 
 impl Place {
     /// Returns the place in `dir`. Without `dir`, root gets the service's place if it is installed.
     pub(crate) fn find(dir: Option<&Path>) -> anyhow::Result<Self> {
-        let is_service = dir.is_none() && geteuid().is_root() && is_package_installed();
+        let is_named = dir.is_some();
+        let is_service = !is_named && geteuid().is_root() && is_package_installed();
         let service = is_service.then(service_user).flatten();
         let dir = match (dir, service) {
             (Some(dir), _) => path::absolute(dir).context("--dir")?,
@@ -43,7 +46,14 @@ impl Place {
             tls: dir.join("tls"),
             dir,
             service,
+            is_named,
         })
+    }
+
+    /// Returns the place of the user's usual node, which another `XDG_STATE_HOME` may have chosen.
+    pub(super) fn of_usual_node() -> Option<Self> {
+        let dir = StateDir::for_client(Config::default().client?).ok()?;
+        Self::find(Some(&dir.path)).ok()
     }
 
     pub(crate) fn is_of_service(&self) -> bool {
@@ -55,6 +65,11 @@ impl Place {
         !self.is_of_service() && is_package_installed()
     }
 
+    /// Whether the package's service is set up, in another place than this one.
+    pub(super) fn bypasses_configured_service(&self) -> bool {
+        self.bypasses_service() && Path::new(SERVICE_SETTINGS_DIR).join(SETTINGS).exists()
+    }
+
     /// Creates the directory, for this user alone.
     pub(crate) fn create(&self) -> anyhow::Result<()> {
         DirBuilder::new()
@@ -64,29 +79,79 @@ impl Place {
             .with_context(|| format!("cannot create {}", self.dir.display()))
     }
 
-    /// Fails if `tidings start` has started a node here before there were settings.
-    pub(super) fn check_no_node_runs_alone(&self) -> anyhow::Result<()> {
-        match Background::in_dir(&self.dir).running() {
-            Some((pid, _)) if !self.settings.exists() => bail!(
-                "`tidings start` has started a node without a cluster in {}; stop it with `kill {pid}`, \
-                 and run this command again",
-                self.dir.display()
-            ),
-            _ => Ok(()),
-        }
+    /// Returns the directory into which an unfinished `tidings leave` moves the files.
+    pub(super) fn leaving(&self) -> PathBuf {
+        self.dir.join("tidings-leaving")
+    }
+
+    /// Returns the TLS directories that `tidings leave` has set aside, the newest first.
+    pub(super) fn former_tls_dirs(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let former = entries.filter(|entry| {
+            entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with(FORMER_PREFIX)
+        });
+        let mut dirs: Vec<_> = former.map(|entry| entry.path().join("tls")).collect();
+        dirs.sort_by(|a, b| b.cmp(a));
+        dirs
     }
 
     /// Returns the identity of the node that is set up here, if any.
     pub(super) fn identity(&self) -> anyhow::Result<Option<Identity>> {
-        let is_set_up = self.tls.join(NODE).exists();
-        Ok(is_set_up
-            .then(|| Identity::load_despite_damage(&self.tls))
-            .transpose()?)
+        ensure!(
+            !self.leaving().exists(),
+            "this machine has not finished leaving its cluster; run `{}` first",
+            self.command("leave")
+        );
+        if !self.tls.join(NODE).exists() {
+            return Ok(None);
+        }
+        let advice = || match Issuer::is_in(&self.tls) {
+            true => format!("restore {} from a backup", self.tls.display()),
+            false => format!(
+                "delete {NODE} and {CA} in {}, and join with a line of `tidings token --node NAME`",
+                self.tls.display()
+            ),
+        };
+        let identity = Identity::load_despite_damage(&self.tls);
+        let problem = || {
+            format!(
+                "cannot load the node's certificate (if it is damaged, {})",
+                advice()
+            )
+        };
+        identity.map(Some).with_context(problem)
     }
 
     /// Whether a node runs with the data directory of this place.
     pub(crate) fn is_running(&self) -> bool {
-        run_lock::is_held(&self.dir.join("data"))
+        run_lock::is_held(&self.dir.join("data")) || run_lock::is_held(&self.data_dir())
+    }
+
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.dir
+            .join(self.setting("data_dir").as_deref().unwrap_or("data"))
+    }
+
+    /// Fails if the settings name another cluster's data outside this place, which `leave` must not touch.
+    pub(super) fn check_outside_data(&self, identity: &Identity) -> anyhow::Result<()> {
+        let data = self.data_dir();
+        let is_inside = is_same_path(&data, &self.dir.join("data"));
+        match check_data_dir(&data, identity) {
+            Err(error @ DataDirError::OtherCluster { .. }) if !is_inside => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns a text at the top level of the settings, as it is written there.
+    pub(super) fn setting(&self, key: &str) -> Option<String> {
+        let values = read_toml(&self.settings).ok()?;
+        values[key]
+            .as_str()
+            .filter(|text| !text.is_empty())
+            .map(str::to_owned)
     }
 
     /// Creates the directories. Fails if there are settings that would not use them.
@@ -101,38 +166,6 @@ impl Place {
             );
         }
         create_dir(&self.tls, 0o700).with_context(|| format!("cannot create {tls}"))
-    }
-
-    /// Writes the settings with these values, unless a settings file exists.
-    pub(super) fn write_settings(&self, mut values: toml::Table) -> anyhow::Result<()> {
-        if self.settings.exists() {
-            return Ok(());
-        }
-        for (key, dir) in [("tls_dir", &self.tls), ("data_dir", &self.dir.join("data"))] {
-            let dir = dir.to_str().context("the directory's name is not UTF-8")?;
-            values.insert(key.into(), dir.into());
-        }
-        let text = format!("# `tidings config example` describes all settings.\n{values}");
-        let dir = self.settings.parent().unwrap_or(&self.dir);
-        // The service reads the settings, whatever the umask of root.
-        create_dir(dir, 0o755).with_context(|| format!("cannot create {}", dir.display()))?;
-        let proxy = values
-            .get("links")
-            .and_then(|links| links.get("proxy")?.as_str());
-        let has_password = proxy.is_some_and(|proxy| proxy.contains('@'));
-        let mode = if has_password { PRIVATE } else { PUBLIC };
-        files::write(dir, &[(SETTINGS, text.as_bytes(), mode)], false)?;
-        if let Some((_, group)) = self.service.filter(|_| has_password) {
-            lchown(&self.settings, None, Some(group))?;
-            return Ok(fs::set_permissions(
-                &self.settings,
-                Permissions::from_mode(0o640),
-            )?);
-        }
-        Ok(fs::set_permissions(
-            &self.settings,
-            Permissions::from_mode(mode),
-        )?)
     }
 
     /// Gives the directories and keys to the service. Other files get their directory's owner.
@@ -150,37 +183,17 @@ impl Place {
         Ok(())
     }
 
-    /// Starts the service, or replaces this process with the node, so that `ps` shows no token.
-    pub(super) fn start(&self, mut run: Command) -> anyhow::Result<()> {
-        if self.is_supervised() {
-            let mut enable = Command::new("systemctl");
-            let status = enable.args(["enable", "--now", SERVICE]).status();
-            ensure!(
-                status.context("cannot run systemctl")?.success(),
-                "the service did not start; `journalctl -u {SERVICE}` has the reason"
-            );
-            output::write_stderr(format_args!(
-                "The service `{SERVICE}` runs. `tidings nodes` shows the cluster."
-            ));
-            return Ok(());
+    /// Returns a command of this program for this place, as the user types it.
+    pub(super) fn command(&self, words: &str) -> String {
+        match self.is_named {
+            true => format!("tidings {words} --dir {}", shell_word(&self.dir)),
+            false => format!("tidings {words}"),
         }
-        if let Some((user, group)) = self.service {
-            run.uid(user).gid(group);
-        }
-        let command = self.start_command();
-        output::write_stderr(format_args!("Running until Ctrl-C:  {command}"));
-        let error = run.arg("--config").arg(&self.settings).exec();
-        Err(error).context("cannot run the node")
     }
 
     /// Returns the command with which the user starts the node.
     pub(crate) fn start_command(&self) -> String {
-        let settings = self.settings.to_string_lossy();
-        let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-".contains(char);
-        let run = match settings.chars().all(is_plain) {
-            true => format!("tidings run --config {settings}"),
-            false => format!("tidings run --config '{}'", settings.replace('\'', r"'\''")),
-        };
+        let run = format!("tidings run --config {}", shell_word(&self.settings));
         match self.service {
             _ if self.is_supervised() => format!("systemctl enable --now {SERVICE}"),
             Some(_) => format!("runuser -u {SERVICE} -- {run}"),
@@ -188,7 +201,7 @@ impl Place {
         }
     }
 
-    fn is_supervised(&self) -> bool {
+    pub(super) fn is_supervised(&self) -> bool {
         self.service.is_some() && Path::new("/run/systemd/system").is_dir()
     }
 }
@@ -202,7 +215,22 @@ pub(crate) fn default_ca_dir() -> PathBuf {
     }
 }
 
-fn create_dir(dir: &Path, mode: u32) -> std::io::Result<()> {
+pub(super) fn is_same_path(one: &Path, other: &Path) -> bool {
+    let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.into());
+    real(one) == real(other)
+}
+
+/// Quotes a path for a shell, if it needs that.
+pub(crate) fn shell_word(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-".contains(char);
+    match path.chars().all(is_plain) {
+        true => path.into_owned(),
+        false => format!("'{}'", path.replace('\'', r"'\''")),
+    }
+}
+
+pub(super) fn create_dir(dir: &Path, mode: u32) -> std::io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -223,7 +251,9 @@ fn service_user() -> Option<(u32, u32)> {
     Some((id("-u")?, id("-g")?))
 }
 
+/// Begins the name of each directory in which `tidings leave` has set files aside.
+pub(super) const FORMER_PREFIX: &str = "left-";
 /// The name of the package's unit and of its user.
-const SERVICE: &str = "tidings";
+pub(super) const SERVICE: &str = "tidings";
 const SERVICE_DIR: &str = "/var/lib/tidings";
 const SERVICE_SETTINGS_DIR: &str = "/etc/tidings";

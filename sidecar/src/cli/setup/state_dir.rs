@@ -77,7 +77,8 @@ impl StateDir {
         }
     }
 
-    fn linked(&self, client: SocketAddr) -> Option<Self> {
+    /// Returns the directory that was last used for this address.
+    pub(crate) fn linked(&self, client: SocketAddr) -> Option<Self> {
         let path = fs::read_link(self.path.join(LINKS).join(file_name(client))).ok()?;
         path.exists().then_some(Self { path })
     }

@@ -11,7 +11,7 @@ use super::addresses;
 use super::place::Place;
 use super::validity::VALID_MIN;
 use crate::cli::output;
-use crate::settings::SettingsArgs;
+use crate::settings::{SettingsArgs, host_names};
 
 /// Print a line with a new token, with which other machines join; run it where `tidings init` ran
 #[derive(Debug, Args)]
@@ -94,7 +94,12 @@ fn print_line(
 ) -> anyhow::Result<()> {
     let config = SettingsArgs::of_file(place.settings.clone()).load_alone()?;
     let addr = addresses::reachable(&config.node);
-    let from = match addr.ip().is_loopback() {
+    // A name outlasts its address.
+    let written = ["advertise", "listen"]
+        .into_iter()
+        .find_map(|key| Some((key, place.setting(key)?)));
+    let name = written.and_then(|(key, text)| host_names::parse_named(key, &text));
+    let from = match addr.ip().is_loopback() && name.is_none() {
         true => " on this machine",
         false => "",
     };
@@ -102,11 +107,13 @@ fn print_line(
     output::write_stderr(format_args!(
         "This line joins {nodes}{from} within {valid_for}. Keep it secret.\n"
     ));
-    // Shells take brackets for a pattern.
-    let quote = if addr.is_ipv6() { "'" } else { "" };
-    output::write_stdout(format!(
-        "tidings join {quote}{addr}{quote} --token {token}\n"
-    ))?;
+    let host = match name {
+        Some(name) => name.host_and_port(),
+        // Shells take brackets for a pattern.
+        None if addr.is_ipv6() => format!("'{addr}'"),
+        None => addr.to_string(),
+    };
+    output::write_stdout(format!("tidings join {host} --token {token}\n"))?;
     output::write_stderr("");
     Ok(())
 }

@@ -1,12 +1,15 @@
 //! `tidings init`, `join` and `token`.
 
+mod again;
 mod autoscaling;
 mod damage;
 mod doctor;
 mod impostors;
+mod leaving;
 mod proxies;
 mod renewal;
 mod restores;
+mod rotation;
 
 use std::fs;
 use std::io::Read;

@@ -144,11 +144,8 @@ fn node_that_ran_alone_becomes_the_first_of_a_cluster_and_keeps_its_jobs() {
         init.arg(format!("{ip}:27946")).arg("--dir").arg(user.dir());
         init
     };
-    assert!(complaint(init()).contains("stop it with `kill "));
-
-    user.stop();
-    assert_eq!(user.pid(), None);
     assert!(init().output().unwrap().status.success());
+    assert_eq!(user.pid(), None);
     assert_eq!(user.start()["started"], true);
     assert!(printed(&["nodes", "--http", &user.http]).contains("n1"));
     assert!(printed(&["job", "list", "--server", &user.client]).contains("mail.a"));

@@ -58,6 +58,7 @@ async fn check(_: Caller, State(state): State<HttpState>) -> Json<CheckupAnswer>
     Json(CheckupAnswer {
         renewal: certificate.renewal(),
         authority: certificate.authority(),
+        lacks_seeds: certificate.lacks_seeds(&state.node),
         ..checkup
     })
 }

@@ -8,6 +8,7 @@ use tidings_servers::api::{CertificateAnswer, CheckupAnswer};
 
 use super::finding::{Finding, fine, list};
 use super::reachability::{is_refused_as_revoked, reachability};
+use super::storage::storage;
 
 pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     let this = checkup.nodes.iter().find(|node| node.is_self);
@@ -15,7 +16,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     else {
         let remedy = "To form a cluster, run `tidings init` here and `tidings join` elsewhere.";
         let alone = fine("certificate", "The node has none, so it runs alone.").advise(remedy);
-        let others = limits(checkup).chain(job_store(checkup));
+        let others = limits(checkup).chain(storage(checkup));
         return [alone].into_iter().chain(others).collect();
     };
     // A limit comes first, because it can be the cause of a lost peer.
@@ -30,7 +31,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.push(validity(certificate, checkup));
     findings.extend(renewal(certificate, checkup));
     findings.extend(authority(checkup));
-    findings.extend(job_store(checkup));
+    findings.extend(storage(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings
 }
@@ -39,6 +40,13 @@ fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {
     let seen = checkup.peers.iter().filter_map(|peer| peer.seen_as);
     let seen = seen.map(|seen| SocketAddr::new(seen.ip().to_canonical(), seen.port()));
     let translated: BTreeSet<_> = seen.filter(|seen| *seen != addr).collect();
+    if addr.ip().is_loopback() && translated.iter().any(|seen| !seen.ip().is_loopback()) {
+        let fact =
+            format!("The node advertises {addr}, as it does after a start without a network.");
+        let remedy =
+            "If others should dial this node, restart it, without loopback in `advertise`.";
+        return vec![fine("address", fact).advise(remedy)];
+    }
     let mut findings = Vec::new();
     if !translated.is_empty() {
         let fact = format!(
@@ -249,8 +257,14 @@ fn renewal(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Option<Fi
     };
     let left = certificate.not_after_unix.saturating_sub(checkup.now_unix);
     let finding = fine("renewal", format!("It fails: {problem}."));
-    let remedy = "The node loses its links when its certificate expires. Start the node on which \
-                  `tidings init` ran, with its ca-key.pem, or restore it from a backup.";
+    let is_alone = checkup.lacks_seeds || checkup.nodes.iter().any(|node| node.alone.is_some());
+    let remedy = match is_alone {
+        true => "Renewal needs a link, so begin with the problems above.",
+        false => {
+            "The node loses its links when its certificate expires. Start the node on which \
+             `tidings init` ran, with the ca-key.pem of its ca.pem, or restore it from a backup."
+        }
+    };
     Some(match left < 90 * DAY_SECONDS {
         true => finding.fail(remedy),
         false => finding.advise(remedy),
@@ -259,6 +273,15 @@ fn renewal(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Option<Fi
 
 fn authority(checkup: &CheckupAnswer) -> Option<Finding> {
     let authority = checkup.authority?;
+    if authority.rotating {
+        let finding = fine(
+            "authority",
+            "The old authority is still trusted beside the new one.",
+        );
+        return Some(finding.advise(
+            "`tidings tls ca status` on the first node shows for which nodes the rotation waits.",
+        ));
+    }
     let fact = match authority.not_after_unix.saturating_sub(checkup.now_unix) {
         0 => "Its certificate has expired.".to_owned(),
         left if left < 30 * DAY_SECONDS => format!("Its certificate expires in {}.", period(left)),
@@ -288,18 +311,6 @@ fn job_copies(lacking: u64) -> Option<Finding> {
     let remedy = "If this lasts, start another node, or check the limits and `takes_copies` in \
                   `[jobs]` on the others. Keep this node and its data until then.";
     (lacking > 0).then(|| fine("jobs", fact).advise(remedy))
-}
-
-fn job_store(checkup: &CheckupAnswer) -> Option<Finding> {
-    if checkup.job_store_damaged {
-        let remedy = "Run `tidings job repair --data-dir DIR` on the node's machine.";
-        return Some(fine("jobs", "The store of jobs is damaged.").fail(remedy));
-    }
-    let fact = "The disk is full, or the store of jobs cannot be opened.";
-    let remedy = "The node's log names the cause. On a full disk, free space or delete jobs.";
-    checkup
-        .job_store_failing
-        .then(|| fine("jobs", fact).fail(remedy))
 }
 
 /// Ethernet carries 1,472 bytes, and usual VPNs more than this.

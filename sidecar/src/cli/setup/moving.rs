@@ -1,0 +1,86 @@
+//! Moves the files of a node. It goes file by file, because a directory may be a mount point or hold
+//! the user's own files. After an interruption, each file is whole in at least one of the two places.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::Path;
+
+use anyhow::Context;
+use tidings::config::CLUSTER_RECORD;
+
+use crate::cli::run::process_file;
+
+/// The file that every used data directory has.
+pub(super) const INCARNATION: &str = "incarnation";
+pub(super) const JOBS: &str = "jobs.redb";
+pub(super) const PEERS: &str = "peers";
+
+/// Moves the files that a node keeps in its data directory, [`INCARNATION`] last.
+pub(super) fn move_data(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let is_data = |name: &str| DATA.contains(&name) || name.starts_with("jobs.damaged-");
+    move_selected(from, to, is_data)?;
+    move_selected(from, to, |name| name == INCARNATION)
+}
+
+/// Moves the selected entries of a directory, and removes the directory if it is empty then.
+pub(super) fn move_selected(
+    from: &Path,
+    to: &Path,
+    is_selected: impl Fn(&str) -> bool,
+) -> anyhow::Result<()> {
+    let move_all = || {
+        if !from.try_exists()? {
+            return Ok(());
+        }
+        if !to.exists() {
+            fs::create_dir(to)?;
+            copy_access(from, to)?;
+        }
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            if is_selected(&name.to_string_lossy()) {
+                move_file(&from.join(&name), &to.join(&name))?;
+            }
+        }
+        let _ = fs::remove_dir(from);
+        io::Result::Ok(())
+    };
+    move_all().with_context(|| format!("cannot move {} to {}", from.display(), to.display()))
+}
+
+pub(super) fn move_file(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+            fs::copy(from, to)?;
+            copy_access(from, to)?;
+            File::open(to)?.sync_all()?;
+            File::open(to.with_file_name("."))?.sync_all()?;
+            fs::remove_file(from)
+        }
+        moved => moved,
+    }
+}
+
+/// Gives a file the owner and the mode of another.
+pub(super) fn copy_access(from: &Path, to: &Path) -> io::Result<()> {
+    let original = fs::metadata(from)?;
+    // Only root may change the owner, and only root needs to.
+    let _ = lchown(to, Some(original.uid()), Some(original.gid()));
+    fs::set_permissions(to, original.permissions())
+}
+
+const DATA: &[&str] = &[
+    CLUSTER_RECORD,
+    JOBS,
+    PEERS,
+    process_file::FILE,
+    "address",
+    "jobs.repairing",
+    "jobs.reserve",
+    "kept",
+    "lock",
+    "policy.signed",
+    "revoked.list",
+    "schemas.jsonl",
+];
