@@ -146,8 +146,8 @@ fn remedy(verdict: Verdict) -> &'static str {
         Verdict::PeerRevoked => "That node needs a new certificate if it should return.",
         Verdict::Foreign => {
             "Check the address, that both nodes have the same ca.pem and cluster name, and that \
-             no proxy inspects TLS. After a missed rotation of the authority, or with the seeds of an \
-             earlier cluster, join again with a new token. A restored first node needs a backup \
+             no proxy inspects TLS. A node that has missed a rotation, or has the seeds of an \
+             earlier cluster, must join again with a new token. A restored first node needs a backup \
              from after the rotation."
         }
         Verdict::Refused => "Check the clocks, certificates and logs of both nodes.",
