@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
 
 use crate::contender::Contender;
+use crate::sockets::quic_relay::QuicRelayArgs;
 
 /// Measure Tidings beside nats-server, zenoh and Erlang pg
 ///
@@ -84,6 +85,8 @@ pub(crate) struct Arguments {
 pub(crate) enum Child {
     #[command(hide = true)]
     Relay { address: SocketAddr },
+    #[command(hide = true)]
+    QuicRelay(QuicRelayArgs),
     #[command(hide = true)]
     Tidings { job: String },
     #[command(hide = true)]

@@ -43,6 +43,7 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     match &arguments.child {
         Some(Child::Relay { address }) => return sockets::relay::serve(*address),
+        Some(Child::QuicRelay(args)) => return sockets::quic_relay::serve(args),
         Some(Child::Tidings { job }) => return library::embedded::serve(job),
         Some(Child::Quinn { job }) => return library::bare_quinn::serve(job),
         Some(Child::Channels { job }) => return library::channels::serve(job),

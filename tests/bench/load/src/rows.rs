@@ -19,7 +19,7 @@ use crate::sockets::exchange::Exchange;
 use crate::sockets::job_queue::JobKind::{NewKey, Plain, Serial, UserKey};
 use crate::sockets::jobs::{JobLoad, WINDOW_MAX};
 use crate::sockets::paced::PacedLoad;
-use crate::sockets::workload::Workload;
+use crate::sockets::workload::{Pattern, Workload};
 use crate::sockets::{churn, job_queue, latency};
 
 const SUBSCRIBERS: [usize; 4] = [1, 10, 100, 1000];
@@ -330,7 +330,13 @@ fn socket_rows() -> Vec<Row> {
         Row {
             name: workload.name.clone(),
             rivals: nats_servers(workload.nodes, goal.map(Goal::RatioAtLeast)),
-            floor: goal.map(|_| if workload.nodes == 1 { Relay } else { Quinn }),
+            floor: goal.map(|_| {
+                if workload.pattern == Pattern::QueueGroup {
+                    Quinn
+                } else {
+                    Relay
+                }
+            }),
             work: Work::Flood(workload.into()),
         }
     });
@@ -352,12 +358,12 @@ fn nats_servers(nodes: usize, goal: Option<Goal>) -> Vec<(Contender, Option<Goal
 fn traffic_rows() -> Vec<Row> {
     let mut rows = Vec::new();
     for (prefix, nodes) in [("", 1), ("remote-", 2)] {
-        let mut add = |name, work, goal| {
+        let mut add = |name: String, work, goal| {
             rows.push(Row {
+                floor: (name == "remote-documents").then_some(Relay),
                 name,
                 work,
                 rivals: nats_servers(nodes, Some(goal)),
-                floor: None,
             });
         };
         for (name, pairs, content, ratios) in [

@@ -14,6 +14,7 @@ pub(crate) mod paced;
 mod parser;
 mod progress;
 mod publisher;
+pub(crate) mod quic_relay;
 pub(crate) mod relay;
 pub(crate) mod running_servers;
 mod sequence;

@@ -16,7 +16,12 @@ const ROWS: [&str; 8] = [
     "in-process-10",
 ];
 
-const TRAFFIC_ROWS: [&str; 3] = ["events", "one-way", "remote-request-queue-group"];
+const TRAFFIC_ROWS: [&str; 4] = [
+    "events",
+    "one-way",
+    "remote-documents",
+    "remote-request-queue-group",
+];
 
 const TOKEN_ROWS: [&str; 5] = [
     "messages-10000",
@@ -76,7 +81,7 @@ fn every_kind_of_job_row_runs_and_loses_no_job() {
 #[test]
 fn every_kind_of_benchmark_row_runs_and_loses_nothing() {
     let mut rows = run(&ROWS, &["--only=relay", "--only=quinn", "--only=channels"]);
-    rows.extend(run(&TRAFFIC_ROWS, &["--traffic"]));
+    rows.extend(run(&TRAFFIC_ROWS, &["--traffic", "--only=relay"]));
     rows.extend(run(&TOKEN_ROWS, &["--tokens"]));
     for row in &rows {
         let floor = row

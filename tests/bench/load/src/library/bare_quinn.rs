@@ -1,12 +1,15 @@
 //! The floor between nodes: one QUIC stream in each direction, without framing, routes or queues.
 
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use quinn::rustls::RootCertStore;
+use quinn::crypto::rustls::QuicClientConfig;
+use quinn::rustls::crypto::ring::{cipher_suite, default_provider};
 use quinn::rustls::pki_types::pem::PemObject;
 use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use quinn::rustls::{self, RootCertStore};
 use quinn::udp::UdpSocketState;
 use quinn::{
     ClientConfig, Connection, Endpoint, EndpointConfig, MtuDiscoveryConfig, RecvStream, SendStream,
@@ -30,7 +33,7 @@ const MTU_MAX: u16 = 6_500;
 /// The size of the socket buffers and of the stream's window, as in a node.
 const BUFFER_BYTES: u32 = 4 << 20;
 /// A name in the receiver's certificate.
-const SERVER_NAME: &str = "n1.node.load";
+pub(crate) const SERVER_NAME: &str = "n1.node.load";
 
 struct BareQuinn {
     job: Job,
@@ -54,9 +57,13 @@ struct Reader {
 /// Runs the peer process.
 pub(crate) fn serve(job: &str) -> Result<()> {
     job::serve(job, |job| async move {
+        let address = match job.role {
+            Role::Receiver => job.address,
+            _ => (Ipv4Addr::LOCALHOST, 0).into(),
+        };
         let quinn = BareQuinn {
             job: job.clone(),
-            endpoint: endpoint(&job)?,
+            endpoint: endpoint(&job.tls_dir, address)?,
             connection: OnceCell::new(),
         };
         match job.load.mode {
@@ -66,7 +73,8 @@ pub(crate) fn serve(job: &str) -> Result<()> {
     })
 }
 
-fn endpoint(job: &Job) -> Result<Endpoint> {
+/// Returns an endpoint with the packet size, buffers and cipher of a node.
+pub(crate) fn endpoint(tls_dir: &Path, address: SocketAddr) -> Result<Endpoint> {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(MTU_MAX);
     let mut transport = TransportConfig::default();
@@ -74,19 +82,22 @@ fn endpoint(job: &Job) -> Result<Endpoint> {
     transport.stream_receive_window(BUFFER_BYTES.into());
     let transport = Arc::new(transport);
 
-    let certificate = |name| CertificateDer::from_pem_file(job.tls_dir.join(name));
-    let key = PrivateKeyDer::from_pem_file(job.tls_dir.join("node-key.pem"))?;
+    let certificate = |name| CertificateDer::from_pem_file(tls_dir.join(name));
+    let key = PrivateKeyDer::from_pem_file(tls_dir.join("node-key.pem"))?;
     let mut server = ServerConfig::with_single_cert(vec![certificate("node.pem")?], key)?;
     server.transport_config(Arc::clone(&transport));
     let mut roots = RootCertStore::empty();
     roots.add(certificate("ca.pem")?)?;
-    let mut client = ClientConfig::with_root_certificates(Arc::new(roots))?;
+    let mut provider = default_provider();
+    provider.cipher_suites = vec![cipher_suite::TLS13_AES_128_GCM_SHA256];
+    let tls = rustls::ClientConfig::builder_with_provider(provider.into())
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let mut client = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
     client.transport_config(transport);
 
-    let socket = match job.role {
-        Role::Receiver => UdpSocket::bind(job.address)?,
-        _ => UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?,
-    };
+    let socket = UdpSocket::bind(address)?;
     let state = UdpSocketState::new((&socket).into())?;
     state.set_recv_buffer_size((&socket).into(), BUFFER_BYTES as usize)?;
     state.set_send_buffer_size((&socket).into(), BUFFER_BYTES as usize)?;

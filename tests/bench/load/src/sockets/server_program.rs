@@ -113,6 +113,13 @@ impl ServerProgram {
                 command.arg("--config").arg(file);
                 Ok(command)
             }
+            Contender::Relay if addresses.len() > 1 => {
+                let mut command = Command::new(&self.program);
+                command.arg("quic-relay").arg(dir.join(node_name(number)));
+                command
+                    .args([mine.client, mine.peer, addresses[0].peer].map(|addr| addr.to_string()));
+                Ok(command)
+            }
             Contender::Relay => {
                 let mut command = Command::new(&self.program);
                 command.args(["relay", &mine.client.to_string()]);
