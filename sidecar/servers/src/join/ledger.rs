@@ -243,7 +243,14 @@ impl Ledger {
         if !is_repeated && grant.used_by.len() >= uses_max {
             return Err(Refusal::UsedUp);
         }
-        let not_before = claim(&node, request.key, holder, grant.after_revocation, facts)?;
+        // The operator may name a stopped member that a restored ledger has missed.
+        let is_returning = matches!(grant.offer, Offer::Node(_))
+            && holder.is_none()
+            && facts.members.get(&node) == Some(&false);
+        let not_before = match claim(&node, request.key, holder, grant.after_revocation, facts) {
+            Err(Refusal::Taken(_)) if is_returning => facts.beginning(&node),
+            claimed => claimed?,
+        };
         grant.used_by.insert(node.clone());
         self.assign(&node, Some(request.key), not_before);
         Ok((node, not_before))

@@ -70,7 +70,7 @@ pub enum Refusal {
     #[error("the key of this node is revoked; remove the node's tls directory and join again")]
     RevokedKey,
     /// A member asks for renewal, but the ledger has no key for it.
-    #[error("the certificate did not come by a token")]
+    #[error("the first node has no token on record for this certificate")]
     NotByToken,
     /// The issuer cannot read or write its files.
     #[error("the first node cannot use the authority's key or its ledger; its log has the reason")]

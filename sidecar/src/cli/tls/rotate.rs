@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use tidings::NodeId;
 use tidings_servers::join::{Issuer, Rotation, RotationRequest, Stage, Step};
+use tokio::time::Instant;
 
 use crate::cli::output;
 use crate::cli::setup::place::Place;
@@ -73,9 +74,20 @@ pub(super) fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
     };
     let (request, _held) = RotationRequest::make(&dir, step)?;
     drop(locked);
+    let rotation = watch(&dir, request)?;
+    let keys = match step {
+        Step::Begin | Step::BeginConfirmed => "Earlier tokens and backups are void.",
+        _ => {
+            "This continued an earlier rotation. If the key was stolen since that began, rotate once more."
+        }
+    };
+    let when = match rotation.stage {
+        Stage::Finished => "again",
+        _ => "now, and again when the rotation is finished",
+    };
     output::write_stdout(format!(
-        "{}Tokens and backups from before the rotation are void. Back up {} again.\n",
-        describe(&watch(&dir, request)?),
+        "{}{keys} Back up {} {when}.\n",
+        describe(&rotation),
         dir.display()
     ))
 }
@@ -135,7 +147,7 @@ fn describe(rotation: &Rotation) -> String {
             Stage::Never => "The authority has not been rotated.",
             Stage::Moving => "The rotation is under way, and the old authority is still trusted.",
             Stage::Retiring => "The nodes are retiring the old authority.",
-            Stage::Finished => "The rotation is finished, and the old authority is retired.",
+            Stage::Finished => "The last rotation is finished, and the old authority is retired.",
         }
         .to_owned(),
     ];
@@ -147,7 +159,7 @@ fn describe(rotation: &Rotation) -> String {
     }
     if !rotation.left_behind.is_empty() {
         lines.push(format!(
-            "These were left behind: {}. Each needs `tidings join` with a new token, or the final ca.pem if you gave it \
+            "These were left behind: {}. Each needs `tidings join` with `tidings token --node NAME`, or the final ca.pem if you gave it \
              new files by hand.",
             list(&rotation.left_behind)
         ));

@@ -194,3 +194,13 @@ fn churn_does_not_grow_the_ledger_and_a_forgotten_node_can_still_be_revoked() {
     world.join(3, "w0", 3).unwrap();
     assert_eq!(world.join(1, "x", 1), Err(Refusal::KnownToRevoked));
 }
+
+#[test]
+fn token_for_its_name_brings_back_an_unrecorded_member_unless_it_is_live() {
+    let mut world = World::new();
+    world.token(1, Offer::Node(id("old")));
+    world.members.insert(id("old"), true);
+    assert_eq!(world.join(1, "old", 1), Err(Refusal::Taken(id("old"))));
+    world.members.insert(id("old"), false);
+    assert_eq!(world.join(1, "old", 1), Ok(900));
+}

@@ -8,8 +8,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use futures::{StreamExt, stream};
+use tidings::gateway::CallError;
 use tidings::view::NodeRun;
 use tidings::{Node, NodeId};
 use tokio::task::spawn_blocking;
@@ -41,7 +42,7 @@ struct Delivery {
     due: Instant,
 }
 
-pub(in crate::join) async fn drive(node: Node, dir: PathBuf) {
+pub(crate) async fn drive(node: Node, dir: PathBuf) {
     let mut driver = Driver {
         node,
         dir,
@@ -181,8 +182,13 @@ impl Driver {
             .call(&run.node, run.incarnation, notice, Duration::ZERO);
         let answer = timeout(ANSWER_MAX, answer)
             .await
-            .context("it does not answer")??;
-        answer.map_err(|reason| anyhow!(reason))
+            .context("it does not answer")?;
+        if let Err(CallError::NotUnderstood { .. }) = answer {
+            bail!(
+                "it runs an older version or embeds the library; upgrade it, or give it new files by hand"
+            );
+        }
+        answer?.map_err(|reason| anyhow!(reason))
     }
 
     fn live_peers(&self) -> BTreeSet<NodeRun> {

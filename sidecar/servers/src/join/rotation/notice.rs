@@ -59,7 +59,7 @@ impl Notice {
 }
 
 /// Answers notices, one at a time. Success means that the new files are on disk and in use.
-pub(in crate::join) async fn follow(node: Node, dir: PathBuf, status: CertificateStatus) {
+pub(crate) async fn follow(node: Node, dir: PathBuf, status: CertificateStatus) {
     let mut calls = node.calls();
     while let Some((notice, caller)) = calls.next().await {
         let followed = async {

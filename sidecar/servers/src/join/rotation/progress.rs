@@ -52,11 +52,14 @@ pub enum Obstacle {
     #[error("has not answered yet")]
     Pending,
     /// The node is not live.
-    #[error("is off; start it before its certificate expires, or revoke it if it is gone for good")]
+    #[error(
+        "is off; start it before its certificate expires, or revoke it if it is gone and was not ephemeral"
+    )]
     Off,
     /// The ledger has no key for the node.
     #[error(
-        "has no token on record; give it new files with `tidings tls cert create`, and then use --finish"
+        "has no token on record; stop it and join it with `tidings token --node NAME`, or give it new files by \
+         hand and use --finish"
     )]
     ByHand,
     /// Several attempts have failed, the last one for this reason.
