@@ -3,12 +3,15 @@
 import asyncio
 import contextlib
 import json
+import os
 import signal
 import sys
+import time
 from collections.abc import AsyncIterator
 
 import httpx2
-from harness import HERE, PUPPET, Node, World, call, error_of, identity, main, role
+import jwt
+from harness import HERE, PUPPET, TIDINGS, Node, World, call, error_of, identity, main, role
 from mcp.client import Client
 from mcp.client.streamable_http import streamable_http_client
 
@@ -118,14 +121,36 @@ async def host_that_has_vanished_gives_way_and_is_told_when_it_returns(world: Wo
 
 
 async def identity_at_its_limit_loses_its_oldest_idle_session(world: World) -> None:
-    node = await world.node(GPU + identity("ada", "all"))
-    await node.share("--shared", "--sessions-max=99", token="gpu")
+    node = await world.node(GPU + identity("ada", "few") + "[roles.few]\nsessions_max = 8\n")
+    await node.share("--shared", token="gpu")
     async with http("ada") as ada, http("gpu") as gpu:
-        sessions = [
-            (client, session_of(await client.post(url(node), json=INITIALIZE))) for client in [gpu, *[ada] * 65]
-        ]
-        responses = [await client.post(url(node), json=PING, headers=session) for client, session in sessions[:3]]
-        assert [response.status_code for response in responses] == [200, 404, 200]
+        sessions = [(client, session_of(await client.post(url(node), json=INITIALIZE))) for client in [gpu, *[ada] * 9]]
+        responses = [await client.post(url(node), json=PING, headers=session) for client, session in sessions]
+        assert [response.status_code for response in responses] == [200, *[404] * 5, *[200] * 4]
+
+
+async def stateless_host_gets_away_from_a_hanging_process_and_is_told(world: World) -> None:
+    node = await world.node()
+    await node.share(server=["sh", "-c", 'echo $$ >"$HOME/server"; exec "$@"', "sh", *NOTES])
+    async with Client(url(node), mode="auto") as first:
+        assert len((await first.call_tool("add", {"a": 1, "b": 2})).content) == 1
+        os.kill(int((world.directory / "server").read_text()), signal.SIGSTOP)
+        async with Client(url(node), mode="auto") as second:
+            assert (await second.call_tool("add", {"a": 1, "b": 2})).structured_content == {"result": 3}
+        assert "first call" in str((await first.call_tool("add", {"a": 1, "b": 2})).content)
+
+
+async def user_with_a_signed_token_gets_the_tools_of_its_role(world: World) -> None:
+    secret = "s" * 32
+    readers = role("readers", "line") + "subscribe = ['mcp-share.files.caller.*', '_INBOX.>']\n"
+    node = await world.node(f"{GPU}{readers}[[token_keys]]\nname = 'web'\nsecret = '{secret}'\nroles = ['readers']\n")
+    await node.share(server=[*PUPPET, "echo line"], token="gpu")
+    token = jwt.encode({"sub": "ann", "role": "readers", "exp": int(time.time()) + 600}, secret)
+    async with host_of(token, node, "legacy") as host:
+        assert "user:ann" in (await call(host, "line"))[1]
+        assert "allowed tools" in await error_of(call(host, "echo"))
+    caller = await world.start(TIDINGS, *node.command("use", token))
+    await caller.says("use the node's URL")
 
 
 async def stopping_node_finishes_calls_and_takes_no_new_host(world: World) -> None:
@@ -150,5 +175,7 @@ main(
     wrong_requests_are_refused_and_unusual_ones_served,
     host_that_has_vanished_gives_way_and_is_told_when_it_returns,
     identity_at_its_limit_loses_its_oldest_idle_session,
+    stateless_host_gets_away_from_a_hanging_process_and_is_told,
+    user_with_a_signed_token_gets_the_tools_of_its_role,
     stopping_node_finishes_calls_and_takes_no_new_host,
 )

@@ -233,6 +233,11 @@ impl Access {
         identity.is_some_and(|identity| !identity.holders.lock().open.is_empty())
     }
 
+    /// Returns how many sessions the identity may have on this node, if its role limits them.
+    pub fn sessions_max(&self) -> Option<usize> {
+        Some(self.rules()?.rights.permissions.sessions_max?.get())
+    }
+
     /// Reserves a slot for one more session. The caller has to [fill](SessionSlot::fill) it. The
     /// default access needs no slots and returns none.
     pub(crate) fn reserve_slot(&self) -> Result<Option<SessionSlot>, OpenError> {

@@ -39,7 +39,7 @@ pub struct CheckupAnswer {
     /// Why its store of jobs cannot be used, unless the cause is a full disk. Nodes of release 0.4 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_store_problem: Option<String>,
-    /// Why its data directory may be that of another node.
+    /// Why its data directory may belong to another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir_warning: Option<String>,
     /// The size of a UDP socket's receive buffer that its system grants, if that is known.

@@ -77,7 +77,7 @@ impl DrainStreams {
     /// Says what a node that has ended had to cut, and how to avoid that. `None` if it has cut nothing.
     pub fn warning(&self) -> Option<String> {
         Some(format!(
-            "the node has cut streams ({}); only a drain waits for them, within gateway.lame_duck_duration",
+            "the node has cut streams ({}); it waits for them only during a drain, for up to gateway.lame_duck_duration",
             self.summary()?
         ))
     }

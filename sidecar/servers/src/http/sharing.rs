@@ -86,8 +86,8 @@ impl HostSessions {
                 "this node is leaving the cluster: connect to another one",
             ));
         }
-        let link = NodeLink::open(host, name, self.builder.clone())?;
         make_room(&mut entries, host)?;
+        let link = NodeLink::open(host, name, self.builder.clone())?;
         let (inputs, received) = mpsc::channel(16);
         let session = Session::new(link, name, matches!(key, Key::Label(_)));
         entries.push(Entry {
@@ -132,7 +132,9 @@ fn make_room(entries: &mut Vec<Entry>, host: &Caller) -> Result<(), Error> {
     entries.retain(|entry| !entry.inputs.is_closed());
     let is_own = |entry: &Entry| entry.access.name() == host.access.name();
     let own_count = entries.iter().filter(|entry| is_own(entry)).count();
-    let is_at_own_limit = !host.is_open_access && own_count >= PER_IDENTITY_MAX;
+    // Many hosts never end their sessions, which must not lock the identity's other clients out.
+    let own_max = (host.access.sessions_max().unwrap_or(usize::MAX) / 2).clamp(1, PER_IDENTITY_MAX);
+    let is_at_own_limit = !host.is_open_access && own_count >= own_max;
     if !is_at_own_limit && entries.len() < SESSIONS_MAX {
         return Ok(());
     }
@@ -142,7 +144,7 @@ fn make_room(entries: &mut Vec<Entry>, host: &Caller) -> Result<(), Error> {
     });
     let (_, index) = replaceable.max().ok_or_else(|| {
         Error::unavailable(format!(
-            "too many sessions with shared servers are in use: a node allows {SESSIONS_MAX}, and {PER_IDENTITY_MAX} for one identity"
+            "too many sessions with shared servers are in use: a node allows {SESSIONS_MAX}, and {own_max} for this identity"
         ))
     })?;
     entries.swap_remove(index);

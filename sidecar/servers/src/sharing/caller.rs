@@ -64,6 +64,8 @@ struct Session {
     expiry: Option<Duration>,
     opened_at: Instant,
     is_accepted: bool,
+    /// Whether its server has sent anything.
+    has_started: bool,
     /// The ids of the requests that it has got as a candidate.
     greeted: Vec<Value>,
     /// Since when the sharer has been silent while another one was available.
@@ -107,6 +109,18 @@ impl<L: Link> Caller<L> {
 
     pub fn awaits_answers(&self) -> bool {
         self.conversation.awaits_answers()
+    }
+
+    /// Returns whether there is a session whose sharer answers, and whose server has started.
+    pub(crate) fn is_served(&self, now: Instant) -> bool {
+        self.session
+            .as_ref()
+            .is_some_and(|session| session.has_started && self.takes_calls(session, now))
+    }
+
+    /// Says that the host may come from an earlier caller, and so may expect state.
+    pub(crate) fn assume_predecessor(&mut self) {
+        self.conversation.notice.assume_predecessor();
     }
 
     /// Returns the bytes of the host's messages that wait to be sent.
@@ -173,6 +187,11 @@ impl<L: Link> Caller<L> {
         }
         for (id, reason) in failed {
             self.fail(id, &reason, now);
+        }
+        // Nobody could get the answer, and the host will repeat the call when it returns.
+        if self.host_left_at.is_some() {
+            self.conversation
+                .refuse("the host has disconnected", PATIENCE, now);
         }
         if let Some(session) = &self.session {
             let host_absence = self.host_left_at.map(|at| now - at);
@@ -294,6 +313,7 @@ impl<L: Link> Caller<L> {
                 expiry: load.session_expiry_secs.map(Duration::from_secs),
                 opened_at: now,
                 is_accepted: false,
+                has_started: false,
                 greeted: Vec::new(),
                 replaceable_at: None,
             };
@@ -388,7 +408,9 @@ impl<L: Link> Caller<L> {
         loop {
             let sessions = self.session.iter_mut().chain(&mut self.candidates);
             let next = sessions.enumerate().find_map(|(index, session)| {
-                Some((index, session.channel.next_line()?, &mut session.channel))
+                let line = session.channel.next_line()?;
+                session.has_started = true;
+                Some((index, line, &mut session.channel))
             });
             let Some((index, line, channel)) = next else {
                 return Ok(());

@@ -40,7 +40,7 @@ pub(super) struct Conversation {
     listens: HashMap<Value, (Listen, Rpc)>,
     /// The last requests that have failed although their session goes on.
     abandoned: HashSet<Value>,
-    notice: Notice,
+    pub(super) notice: Notice,
     is_restoring: bool,
     has_met_server: bool,
 }

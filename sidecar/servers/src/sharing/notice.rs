@@ -9,6 +9,7 @@ use std::mem::take;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
+use super::revision::DISCOVER;
 use super::rpc::{REQUESTS_MAX, Rpc};
 
 #[derive(Debug, Default)]
@@ -17,6 +18,8 @@ pub(super) struct Notice {
     text: Option<String>,
     /// Whether the session has had a tool call, and so may have state.
     has_called: bool,
+    /// Whether the host may have had another caller. A host that is new asks for the tools before it calls one.
+    may_have_predecessor: bool,
     /// The pending requests whose responses matter, by id.
     watched: HashMap<Value, Watched>,
     /// The first [`REQUESTS_MAX`] listed tools whose structured results may have further fields.
@@ -31,16 +34,24 @@ enum Watched {
 
 impl Notice {
     pub(super) fn on_request(&mut self, id: &Value, request: &Rpc) {
+        self.may_have_predecessor &= !(request.is("tools/list") || request.is(DISCOVER));
         if request.is("tools/list") {
             self.watched.insert(id.clone(), Watched::List);
         } else if request.is("tools/call") {
             self.has_called = true;
+            if take(&mut self.may_have_predecessor) {
+                self.text = Some(FIRST_CALL.into());
+            }
             if self.text.is_some() {
                 let is_extensible = self.extensible.contains(&request.get(&["params", "name"]));
                 self.watched
                     .insert(id.clone(), Watched::Call { is_extensible });
             }
         }
+    }
+
+    pub(super) fn assume_predecessor(&mut self) {
+        self.may_have_predecessor = true;
     }
 
     pub(super) fn on_cancelled(&mut self, id: &Value) {
@@ -116,6 +127,8 @@ fn allows_more_fields(schema: &Value) -> bool {
     })
 }
 
+const FIRST_CALL: &str = "Notice from Tidings: this is the first call of its server session. The server may lack the \
+     state of any earlier calls, such as open pages or logins.";
 const CONTENT: &[&str] = &["result", "content"];
 const ERROR: &[&str] = &["error", "message"];
 /// The longest name of a tool that the specification recommends.

@@ -1,4 +1,4 @@
-//! What revision 2026-07-28 does differently from the revisions with a handshake.
+//! The differences between revision 2026-07-28 and the revisions with a handshake.
 
 use serde_json::{Value, json};
 

@@ -23,7 +23,7 @@ pub struct Remote {
     pub tool_rules: Bytes,
 }
 
-/// What a sharer or a caller knows about its own node.
+/// The properties of its own node that a sharer or a caller needs.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeInfo {
     pub has_identities: bool,

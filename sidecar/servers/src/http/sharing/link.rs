@@ -138,7 +138,7 @@ impl Link for NodeLink {
     }
 }
 
-/// Returns the caller's topic and those of the sharers, if the host has a caller's rights on them.
+/// Returns the caller's topic and the sharers' topics, if the host has a caller's rights on them.
 fn allowed_topics(
     host: &Caller,
     session: &Session,
@@ -148,7 +148,10 @@ fn allowed_topics(
     let own = topic(name, CALLER, id).parse()?;
     let sharers = topic(name, SHARER, "*").parse()?;
     session.may_subscribe(&own, None)?;
-    host.scope_of_members(None, &sharers)?;
+    // A user sees members only by the right to subscribe, with which it could pose as a sharer.
+    if host.access.user().is_none() {
+        host.scope_of_members(None, &sharers)?;
+    }
     // A role may allow frames through its list of tools, which only publishing checks. No sharer has this id.
     let trial = Message::new(topic(name, SHARER, id).parse()?, "");
     if let Err(BroadcastError::Denied(denied)) = session.broadcast(trial) {

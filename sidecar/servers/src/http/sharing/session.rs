@@ -24,16 +24,25 @@ pub(super) struct Session {
     /// While the node's memory budget is used up, a large session takes no more data.
     held: BudgetShare,
     had_memory_at: Instant,
+    /// Since when the server has left a new host unanswered.
+    blocked_since: Option<Instant>,
     ticked_at: Instant,
 }
 
 impl Session {
     pub(super) fn new(link: NodeLink, name: &str, is_stateless: bool) -> Self {
         let now = Instant::now();
+        let held = link.session.hold();
+        let mut caller = Caller::new(link, name.to_owned(), false, now);
+        // Only a host with a session id notices that the node has forgotten it.
+        if is_stateless {
+            caller.assume_predecessor();
+        }
         Self {
             idle_since: Arc::default(),
-            held: link.session.hold(),
-            caller: Caller::new(link, name.to_owned(), false, now),
+            held,
+            caller,
+            blocked_since: None,
             switchboard: Switchboard::new(is_stateless),
             had_memory_at: now,
             ticked_at: now,
@@ -95,6 +104,14 @@ impl Session {
         self.switchboard.cancel_disconnected();
         let ended = self.caller.link.roster.take_ended(scheduled_at);
         self.caller.on_tick(&ended, now);
+        // A stateless host that restarts comes back to the same session, and could never leave a hanging server.
+        let is_blocked = self.switchboard.awaits_only_discovery() && self.caller.is_served(now);
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
+        ensure!(
+            self.blocked_since
+                .is_none_or(|since| now - since < DISCOVERY_MAX),
+            "the server hangs; connect again for a new one"
+        );
         let idle = self.caller.host_left_at.map(|at| now - at);
         ensure!(idle < Some(IDLE_MAX), "the session has expired");
         if self.has_memory() {
@@ -132,6 +149,8 @@ impl Session {
 
 const TICK: Duration = Duration::from_millis(100);
 const IDLE_TICK: Duration = Duration::from_millis(500);
+/// Shorter than the 10 s after which some hosts give up.
+const DISCOVERY_MAX: Duration = Duration::from_secs(8);
 /// A host that returns within this time is told that its server is new.
 const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Beyond this, the server waits for the host.

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::sharing::revision::{LISTEN, SUBSCRIPTION};
+use crate::sharing::revision::{DISCOVER, LISTEN, SUBSCRIPTION};
 use crate::sharing::rpc::{CANCELLED, CANCELLED_ID, INTERNAL_ERROR, Rpc};
 
 /// An HTTP request. Its response ends when `replies` is dropped.
@@ -52,6 +52,7 @@ struct Request {
     id: Value,
     progress_token: Value,
     is_listen: bool,
+    is_discovery: bool,
     replies: UnboundedSender<Reply>,
 }
 
@@ -97,6 +98,7 @@ impl Switchboard {
             id,
             progress_token,
             is_listen: message.is(LISTEN),
+            is_discovery: message.is(DISCOVER),
             replies,
         };
         self.requests.insert(self.last_id, request);
@@ -152,7 +154,7 @@ impl Switchboard {
         }
     }
 
-    /// What a call may have caused goes with a call, so that it arrives before the result.
+    /// A message that a call may have caused goes with a call, so that it arrives before the result.
     fn deliver_anywhere(&mut self, message: Rpc) {
         let token = message.get(TOKEN);
         let request = self.requests.values().rev().find(|request| {
@@ -205,6 +207,16 @@ impl Switchboard {
         of_requests
             .chain(&self.stream)
             .all(UnboundedSender::is_closed)
+    }
+
+    /// Whether a new host waits for a server that has no call to be busy with.
+    pub(super) fn awaits_only_discovery(&self) -> bool {
+        let mut open = self
+            .requests
+            .values()
+            .filter(|request| !request.is_listen)
+            .peekable();
+        open.peek().is_some() && open.all(|request| request.is_discovery)
     }
 
     /// Whether all requests so far have failed.

@@ -273,6 +273,11 @@ fn decode(message: &Message) -> anyhow::Result<Option<Incoming>> {
     let payload = &message.payload;
     if message.topic.as_str().starts_with("_INBOX.") {
         if let Ok(ErrorAnswer { error }) = serde_json::from_slice(payload) {
+            // The answer has no code that would tell a missing permission from an overload.
+            ensure!(
+                !error.contains("may not see"),
+                "{error}; with a signed token, use the node's URL /mcp/NAME instead"
+            );
             return Err(temporary(anyhow!(error)));
         }
         return Ok(serde_json::from_slice(payload).ok().map(Incoming::Change));

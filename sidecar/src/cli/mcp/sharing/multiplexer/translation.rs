@@ -7,7 +7,7 @@ use tidings_servers::sharing::revision::{
 };
 use tidings_servers::sharing::rpc::{Fields, INTERNAL_ERROR, INVALID_PARAMS, Rpc};
 
-/// What a host has said about itself in `initialize`.
+/// A host's description of itself, from `initialize`.
 #[derive(Debug, Default)]
 pub(super) struct Client {
     capabilities: serde_json::Map<String, Value>,
@@ -65,7 +65,7 @@ pub(super) fn downgrade_request(request: Rpc) -> Rpc {
     })
 }
 
-/// Makes a response look like that of a stateless server.
+/// Makes a response look as if a stateless server had sent it.
 pub(super) fn upgrade_response(response: Rpc, method: &str, server_info: &Value) -> Rpc {
     revision::upgrade(response, method)
         .change_result(|result| result.change("_meta", |meta| meta.set(SERVER_INFO, server_info)))

@@ -1,4 +1,4 @@
-//! A process with which the sharer itself makes the handshake: that of `--shared`, or one on trial.
+//! A process with which the sharer itself makes the handshake: the `--shared` process, or one on trial.
 
 use std::time::Duration;
 
