@@ -50,6 +50,7 @@ async def model_is_told_once_that_its_server_is_new(world: World, connect: Conne
     sharer = await node.share(server=NOTES)
     async with connect(node, "2026-07-28") as host:
         add = functools.partial(host.call_tool, "add", {"a": 1, "b": 2})
+        await host.list_tools()
         first = await add()
         await node.share(server=NOTES)
         sharer.process.terminate()

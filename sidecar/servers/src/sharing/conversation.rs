@@ -47,6 +47,7 @@ pub(super) struct Conversation {
 
 impl Conversation {
     pub(super) fn on_host(&mut self, message: Rpc, now: Instant) {
+        self.notice.on_host(&message);
         if message.is(CANCELLED) {
             let id = message.get(CANCELLED_ID);
             self.waiting

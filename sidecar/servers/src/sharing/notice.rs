@@ -33,8 +33,12 @@ enum Watched {
 }
 
 impl Notice {
+    /// Sees each message of the host, including a handshake that only candidates get.
+    pub(super) fn on_host(&mut self, message: &Rpc) {
+        self.may_have_predecessor &= !(message.is("tools/list") || message.is(DISCOVER));
+    }
+
     pub(super) fn on_request(&mut self, id: &Value, request: &Rpc) {
-        self.may_have_predecessor &= !(request.is("tools/list") || request.is(DISCOVER));
         if request.is("tools/list") {
             self.watched.insert(id.clone(), Watched::List);
         } else if request.is("tools/call") {
