@@ -20,7 +20,7 @@ use super::data_dir;
 /// The address to bind, and the one to advertise if it is another.
 pub(super) type OwnAddrs = (SocketAddr, Option<SocketAddr>);
 
-/// Chooses the addresses. `remembered` are those of the peers of an earlier run.
+/// Chooses the addresses. `remembered` lists the peers that an earlier run has stored.
 pub(super) async fn choose(config: &Config, remembered: &[SocketAddr], net: &dyn Net) -> OwnAddrs {
     let mut listen = config.listen;
     if !listen.ip().is_unspecified() {

@@ -29,7 +29,7 @@ pub(super) struct Stored {
     pub(super) are_schemas_lost: bool,
     /// Whether a file of the policy is damaged, and no copy of it is left.
     pub(super) is_policy_lost: bool,
-    /// Why the directory may be that of another node.
+    /// Why the directory may belong to another node.
     pub(super) warning: Option<String>,
 }
 
