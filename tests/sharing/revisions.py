@@ -52,7 +52,7 @@ def request(method: str, **params: object) -> bytes:
 
 async def python_server_asks_and_notifies_the_right_host_of_each_revision(world: World) -> None:
     node = await world.node()
-    await node.share("--shared", server=RECEPTION)
+    sharer = await node.share("--shared", server=RECEPTION)
     both_asked = asyncio.Barrier(2)
     heard: asyncio.Queue[Any] = asyncio.Queue()
 
@@ -63,7 +63,8 @@ async def python_server_asks_and_notifies_the_right_host_of_each_revision(world:
 
         return node.host(mode, elicitation_callback=answer, **options)
 
-    async with host("legacy", message_handler=heard.put) as old, host("auto") as new:
+    async with host("auto") as new, host("legacy", message_handler=heard.put) as old:
+        await sharer.says("different revision than the first host")
         greetings = await asyncio.gather(call(old, "greet", "Hello"), call(new, "greet", "Hi"))
         assert list(greetings) == [["Hello legacy"], ["Hi auto"]]
         await old.subscribe_resource("desk://old")
@@ -76,13 +77,24 @@ async def python_server_asks_and_notifies_the_right_host_of_each_revision(world:
             assert "desk://old" in str([await heard.get(), await heard.get()])
 
 
-async def handshake_flag_keeps_the_notifications_of_a_session(world: World) -> None:
+async def first_host_with_a_handshake_hears_the_notifications_of_a_session(world: World) -> None:
     node = await world.node()
-    await node.share("--shared", "--handshake", server=RECEPTION)
+    await node.share("--shared", server=RECEPTION)
     heard: asyncio.Queue[Any] = asyncio.Queue()
     async with node.host(message_handler=heard.put) as host:
         await call(host, "change_in_session")
         assert (await heard.get()).method == "notifications/tools/list_changed"
+
+
+async def revision_flag_overrides_the_first_host(world: World) -> None:
+    for year, first, tool in (("2025", "auto", "change_in_session"), ("2026", "legacy", "change")):
+        node = await world.node()
+        await node.share("--shared", f"--revision={year}", server=RECEPTION)
+        heard: asyncio.Queue[Any] = asyncio.Queue()
+        async with node.host(first), node.host(message_handler=heard.put) as host:
+            await host.list_tools()
+            await call(host, tool, "desk://a")
+            assert (await heard.get()).method == "notifications/tools/list_changed"
 
 
 async def old_server_reports_refusals_and_sub_resources_in_each_revision(world: World) -> None:
@@ -107,7 +119,7 @@ async def old_server_reports_refusals_and_sub_resources_in_each_revision(world: 
 async def old_server_works_whatever_it_does_with_discovery(world: World) -> None:
     for habit in ("ignores", "exits", "pretends"):
         node = await world.node()
-        await node.share("--shared", server=[*ARCHIVE, habit])
+        await node.share("--shared", "--revision=2026", server=[*ARCHIVE, habit])
         async with node.host() as host:
             await host.subscribe_resource("file:///a")
 
@@ -153,7 +165,8 @@ async def payloads_keep_their_digits(world: World) -> None:
 
 main(
     python_server_asks_and_notifies_the_right_host_of_each_revision,
-    handshake_flag_keeps_the_notifications_of_a_session,
+    first_host_with_a_handshake_hears_the_notifications_of_a_session,
+    revision_flag_overrides_the_first_host,
     old_server_reports_refusals_and_sub_resources_in_each_revision,
     old_server_works_whatever_it_does_with_discovery,
     unknown_revisions_and_incomplete_requests_are_refused,

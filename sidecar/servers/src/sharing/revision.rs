@@ -26,7 +26,7 @@ const WITH_HANDSHAKE: [&str; 5] = [
     "2025-06-18",
     LAST_WITH_HANDSHAKE,
 ];
-const UNSUPPORTED_VERSION: i32 = -32022;
+pub const UNSUPPORTED_VERSION: i32 = -32022;
 /// The capabilities that have a list which can change.
 pub const LISTS: [&str; 3] = ["tools", "prompts", "resources"];
 

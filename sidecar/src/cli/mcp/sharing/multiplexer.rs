@@ -88,7 +88,7 @@ impl Multiplexer {
 
     /// Whether a failure of the server may be due to `server/discover`, on which some old servers exit.
     pub(super) fn is_discovering(&self) -> bool {
-        !self.is_ready() && self.opening.has_tried_discovery()
+        !self.is_ready() && self.opening.prefers_stateless
     }
 
     /// Whether the server must be started again, for a multiplexer [with a handshake](Self::with_handshake).

@@ -28,12 +28,11 @@ use tokio::time::Instant;
 use self::common::Common;
 use self::health::{Health, OVERDUE_AFTER};
 use self::log::{log, log_session};
-use self::options::Options;
+use self::options::{Options, Revision};
 use self::session::{Session, is_work};
 use super::channel::{Frame, Kind};
 use super::endpoint::{EVERYBODY, Endpoint, Event, Remote, UNVERIFIED};
 use super::lines::LINE_BYTES_MAX;
-use super::multiplexer::Multiplexer;
 use super::process::{self, Output};
 use super::roster::Load;
 use super::rpc::REQUESTS_MAX;
@@ -63,6 +62,8 @@ struct Sharer {
     /// With `--shared`, the process of all sessions. Otherwise it only shows whether a failing server
     /// works again.
     common: Option<Common>,
+    /// The revision that each `--shared` process is offered first. No process starts before it is known.
+    revision: Option<Revision>,
     /// The processes that are ending. They count towards `--sessions-max`.
     stopping: FuturesUnordered<LocalBoxFuture<'static, ()>>,
     health: Health,
@@ -92,6 +93,7 @@ pub(crate) async fn share(
             Some(idle_load(&options)),
             !options.allow_unverified,
         ),
+        revision: options.revision,
         options,
         sessions: BTreeMap::new(),
         common: None,
@@ -150,6 +152,9 @@ impl Sharer {
                 ));
             }
             let now = Instant::now();
+            if self.options.shared && self.revision.is_none() {
+                self.start_for_first_host(now);
+            }
             self.consume(now);
             self.send(now);
         }
@@ -206,8 +211,11 @@ impl Sharer {
         if !self.has_capacity() {
             return Ok(());
         }
-        if self.options.shared && self.common.is_none() {
-            self.common = Some(Common::spawn(&self.options).inspect_err(|_| self.health.fail())?);
+        if let Some(revision) = self.revision
+            && self.common.is_none()
+        {
+            let common = Common::spawn(&self.options, revision);
+            self.common = Some(common.inspect_err(|_| self.health.fail())?);
         }
         let session = Session::begin(id, caller, &self.name, &self.options)
             .inspect_err(|_| self.health.fail())?;
@@ -333,7 +341,8 @@ impl Sharer {
         let may_try = starting.is_empty() && self.common.is_none() && self.signalled_at.is_none();
         if may_try && self.has_capacity() && self.health.tick(step) {
             log("starting the server to see whether it works again");
-            self.common = Common::spawn(&self.options).map_err(log).ok();
+            let revision = self.revision.unwrap_or(Revision::Handshake);
+            self.common = Common::spawn(&self.options, revision).map_err(log).ok();
         }
     }
 
@@ -379,9 +388,9 @@ impl Sharer {
             .is_some()
         {
             log(
-                "the server does not start with revision 2026-07-28; trying again as with --handshake",
+                "the server does not start with revision 2026-07-28; trying again as with --revision 2025",
             );
-            self.common = Common::spawn_with(&self.options, Multiplexer::with_handshake()).ok();
+            self.common = Common::spawn(&self.options, Revision::Handshake).ok();
             if self.common.is_some() {
                 return;
             }
@@ -406,6 +415,21 @@ impl Sharer {
         }
     }
 
+    /// A server may behave differently in each revision, and a process speaks only one. With the first
+    /// host's revision, hosts of that kind get what a direct connection would give them.
+    fn start_for_first_host(&mut self, now: Instant) {
+        let mut sessions = self.sessions.values_mut();
+        let Some(request) = sessions.find_map(|session| session.peek_first_request(now)) else {
+            return;
+        };
+        let revision = Revision::of(request);
+        self.revision = Some(revision);
+        match Common::spawn(&self.options, revision) {
+            Ok(common) => self.common = Some(common),
+            Err(reason) => self.fail(None, &reason),
+        }
+    }
+
     /// Passes the callers' messages to the processes that have capacity.
     fn consume(&mut self, now: Instant) {
         for (&id, session) in &mut self.sessions {
@@ -421,6 +445,13 @@ impl Sharer {
                 while common.multiplexer.outbox.to_server.len() < REQUESTS_MAX
                     && let Some(message) = session.next_message(now)
                 {
+                    if !session.has_asked
+                        && self.options.revision.is_none()
+                        && self.revision == Some(common.revision())
+                        && Revision::of(&message) != common.revision()
+                    {
+                        session.log(MIXED_REVISIONS);
+                    }
                     session.has_asked = true;
                     if is_work(&message) {
                         common.liveness.on_request();
@@ -547,6 +578,8 @@ fn poll_processes(
 }
 
 const ENDED: &str = "the sharer has ended";
+const MIXED_REVISIONS: &str = "speaks a different revision than the first host; \
+    if it misses changes or elicitation, choose the server's revision with --revision";
 const ROOTS_WARNING: &str = "warning: callers can send their roots to the server, and some servers \
     then use those directories of this machine instead of the ones in your command; \
     pass --no-roots to prevent that";

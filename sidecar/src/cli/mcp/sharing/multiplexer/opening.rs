@@ -1,7 +1,8 @@
 //! Finds out which revision a server speaks.
 //!
-//! A server keeps to the revision of its first request, so `server/discover` comes first. The
-//! handshake follows if that fails or takes long. A server that accepts the handshake uses it.
+//! A server keeps to the revision of its first request, so the preferred revision comes first. The
+//! handshake follows a `server/discover` that fails or takes long, and `server/discover` follows a
+//! handshake that the server does not support. A server that accepts the handshake uses it.
 //!
 //! The Rust SDK answers `server/discover` also for servers that report changes only after a
 //! handshake. So a server that offers changes must prove that it knows `subscriptions/listen`.
@@ -11,7 +12,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_servers::sharing::revision::{
     ACKNOWLEDGED, CAPABILITIES, CLIENT_INFO, DISCOVER, LAST_WITH_HANDSHAKE, LISTEN, LISTS,
-    STATELESS, VERSION,
+    STATELESS, UNSUPPORTED_VERSION, VERSION,
 };
 use tidings_servers::sharing::rpc::{METHOD_NOT_FOUND, Rpc};
 use tokio::time::Instant;
@@ -24,6 +25,7 @@ pub(super) struct Opening {
     discovery: Step,
     listen: Step,
     handshake: Step,
+    pub(super) prefers_stateless: bool,
     pub(super) needs_handshake: bool,
     begun_at: Option<Instant>,
 }
@@ -48,16 +50,13 @@ pub(super) struct Server {
 
 impl Opening {
     pub(super) fn discover(&mut self, outbox: &mut Outbox) {
+        self.prefers_stateless = matches!(self.handshake, Step::Unsent);
         self.discovery = Step::Sent(outbox.ask(DISCOVER, own_params()));
     }
 
     pub(super) fn initialize(&mut self, outbox: &mut Outbox) {
         let params = json!({ "protocolVersion": LAST_WITH_HANDSHAKE, "capabilities": {}, "clientInfo": own_info() });
         self.handshake = Step::Sent(outbox.ask("initialize", params));
-    }
-
-    pub(super) fn has_tried_discovery(&self) -> bool {
-        !matches!(self.discovery, Step::Unsent)
     }
 
     pub(super) fn on_tick(&mut self, now: Instant, outbox: &mut Outbox) {
@@ -104,7 +103,10 @@ impl Opening {
             }
             (Step::Sent(_), _) | (_, Step::Sent(_)) => return None,
             (Step::Answered(discovery), _) if revisions.is_some() => {
-                if matches!(self.listen, Step::Unsent) && offers_changes(discovery) {
+                if self.prefers_stateless
+                    && matches!(self.listen, Step::Unsent)
+                    && offers_changes(discovery)
+                {
                     let mut params = own_params();
                     params["notifications"] = json!({});
                     self.listen = Step::Sent(outbox.ask(LISTEN, params));
@@ -112,6 +114,10 @@ impl Opening {
                     return None;
                 }
                 (true, translation::handshake(discovery.clone()))
+            }
+            (Step::Unsent, Step::Answered(refusal)) if is_unsupported(refusal) => {
+                self.discover(outbox);
+                return None;
             }
             // Stateless hosts may still get along with a server that refuses both requests.
             (_, Step::Answered(refusal)) => (true, refusal.clone()),
@@ -140,6 +146,11 @@ impl Opening {
         revisions.retain(|revision| revision.as_str() >= STATELESS);
         revisions.contains(&STATELESS.into()).then_some(revisions)
     }
+}
+
+fn is_unsupported(refusal: &Rpc) -> bool {
+    let code = refusal.get(&["error", "code"]);
+    code == UNSUPPORTED_VERSION || code == METHOD_NOT_FOUND
 }
 
 fn offers_changes(discovery: &Rpc) -> bool {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::health::Liveness;
 use super::log::log;
-use super::options::Options;
+use super::options::{Options, Revision};
 use crate::cli::mcp::sharing::endpoint::UNVERIFIED;
 use crate::cli::mcp::sharing::multiplexer::Multiplexer;
 use crate::cli::mcp::sharing::process::Process;
@@ -23,15 +23,11 @@ pub(super) struct Common {
 }
 
 impl Common {
-    pub(super) fn spawn(options: &Options) -> Result<Self, String> {
-        let multiplexer = match options.shared && !options.handshake {
-            true => Multiplexer::new(),
-            false => Multiplexer::with_handshake(),
+    pub(super) fn spawn(options: &Options, revision: Revision) -> Result<Self, String> {
+        let multiplexer = match revision {
+            Revision::Stateless => Multiplexer::new(),
+            Revision::Handshake => Multiplexer::with_handshake(),
         };
-        Self::spawn_with(options, multiplexer)
-    }
-
-    pub(super) fn spawn_with(options: &Options, multiplexer: Multiplexer) -> Result<Self, String> {
         // A server that usually has a caller may not start without one.
         let caller = (!options.shared).then_some([UNVERIFIED, "", ""]);
         Ok(Self {
@@ -53,7 +49,7 @@ impl Common {
         if self.multiplexer.is_ready() && self.starting_for.take().is_some() {
             if self.multiplexer.is_stateless() {
                 log(
-                    "the server speaks revision 2026-07-28; if hosts miss its changes, pass --handshake",
+                    "the server speaks revision 2026-07-28; if hosts miss its changes, pass --revision 2025",
                 );
             }
             // Shows whether the server answers probes at all, before a call can block it.
@@ -74,6 +70,14 @@ impl Common {
     /// could serve it.
     pub(super) fn holds_new_sessions(&self) -> bool {
         self.liveness.answers_probes && self.liveness.is_overdue()
+    }
+
+    /// Returns the revision that the process speaks once it is ready.
+    pub(super) fn revision(&self) -> Revision {
+        match self.multiplexer.is_stateless() {
+            true => Revision::Stateless,
+            false => Revision::Handshake,
+        }
     }
 
     fn probe(&mut self) {

@@ -4,7 +4,9 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use anyhow::ensure;
-use clap::{Args, value_parser};
+use clap::{Args, ValueEnum, value_parser};
+use tidings_servers::sharing::revision;
+use tidings_servers::sharing::rpc::Rpc;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -14,9 +16,9 @@ pub(super) struct Options {
     /// Serve all sessions from one process, without roots, logging and tasks
     #[arg(long)]
     pub(super) shared: bool,
-    /// Speak a 2025 revision to the shared process, even if it supports a later one
-    #[arg(long, requires = "shared")]
-    pub(super) handshake: bool,
+    /// The MCP revision for a shared process that supports both [default: that of the first host]
+    #[arg(long, value_name = "YEAR", requires = "shared")]
+    pub(super) revision: Option<Revision>,
     /// Offer only the tools with these exact names, separated by commas [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(super) tools: Option<Vec<String>>,
@@ -41,6 +43,24 @@ pub(super) struct Options {
     /// Has no effect, but the commands written for 0.4 may have it.
     #[arg(long = "skip-other-output", hide = true)]
     _skip_other_output: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
+pub(super) enum Revision {
+    #[value(name = "2025")]
+    Handshake,
+    #[value(name = "2026")]
+    Stateless,
+}
+
+impl Revision {
+    /// Returns the revision of a host that begins with this request.
+    pub(super) fn of(request: &Rpc) -> Self {
+        match revision::is_stateless(request) && !request.is("initialize") {
+            true => Self::Stateless,
+            false => Self::Handshake,
+        }
+    }
 }
 
 impl Options {

@@ -39,6 +39,8 @@ pub(super) struct Session {
     pub(super) starting_for: Option<Duration>,
     pub(super) has_asked: bool,
     has_answered: bool,
+    /// The first request, while it waits for the common process to start.
+    peeked: Option<Rpc>,
     /// The caller as the server sees it in `_meta`.
     verified: Box<RawValue>,
     tools: AllowedTools,
@@ -74,6 +76,7 @@ impl Session {
             starting_for: None,
             has_asked: false,
             has_answered: false,
+            peeked: None,
             verified: describe(caller),
             tools,
             passes_roots: options.passes_roots(),
@@ -134,8 +137,19 @@ impl Session {
         }
     }
 
+    /// Returns the caller's first request without consuming it. Earlier messages are dropped, because
+    /// they have no request to refer to.
+    pub(super) fn peek_first_request(&mut self, now: Instant) -> Option<&Rpc> {
+        let mut messages = std::iter::from_fn(|| self.next_message(now));
+        self.peeked = messages.find(|message| message.request_id().is_some());
+        self.peeked.as_ref()
+    }
+
     /// Returns the caller's next message that may reach the server, and refuses those before it.
     pub(super) fn next_message(&mut self, now: Instant) -> Option<Rpc> {
+        if let Some(request) = self.peeked.take() {
+            return Some(request);
+        }
         loop {
             match self.channel.next_line()? {
                 Line::Message(message) if !self.passes_roots && message.is(ROOTS_CHANGED) => {}
