@@ -89,12 +89,18 @@ impl Liveness {
         self.silence >= OVERDUE_AFTER
     }
 
-    pub(super) fn is_blocked(&self, open: &[Instant], hang_timeout: Duration) -> bool {
+    /// Only the user knows how long a tool may take. So without a `hang_timeout`, a call may go on for
+    /// as long as its host waits.
+    pub(super) fn is_blocked(&self, open: &[Instant], hang_timeout: Option<Duration>) -> bool {
         let Some(probed_at) = self.probed_at else {
             return false;
         };
         let may_be_working =
             !self.answers_probes || open.iter().any(|at| *at <= probed_at + OVERTAKING_MAX);
+        if may_be_working && hang_timeout.is_none() {
+            return false;
+        }
+        let hang_timeout = hang_timeout.unwrap_or(DEFAULT_HANG_TIMEOUT);
         match may_be_working {
             true => self.silence >= hang_timeout && self.requests.max(open.len()) > 1,
             false if open.is_empty() => self.silence >= hang_timeout,
@@ -103,6 +109,7 @@ impl Liveness {
     }
 }
 
+pub(super) const DEFAULT_HANG_TIMEOUT: Duration = Duration::from_secs(300);
 /// A little less than the time after which a caller tries another sharer, and may leave this one.
 pub(super) const OVERDUE_AFTER: Duration = Duration::from_secs(4);
 const FIRST_TRIAL_AFTER: Duration = Duration::from_secs(5);
@@ -118,9 +125,17 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 mod tests {
     use super::*;
 
+    fn restart(answers_probes: bool, requests: &[(u32, u32)]) -> Option<u32> {
+        restart_with(Some(Duration::from_secs(300)), answers_probes, requests)
+    }
+
     /// Returns the second at which a silent process is restarted. Each request is open from one
     /// second to another.
-    fn restart(answers_probes: bool, requests: &[(u32, u32)]) -> Option<u32> {
+    fn restart_with(
+        hang_timeout: Option<Duration>,
+        answers_probes: bool,
+        requests: &[(u32, u32)],
+    ) -> Option<u32> {
         let start = Instant::now();
         let step = Duration::from_secs(1);
         let mut liveness = Liveness {
@@ -136,7 +151,7 @@ mod tests {
                 .filter(|(from, to)| (*from..*to).contains(&second));
             let open: Vec<_> = open.map(|(from, _)| start + step * *from).collect();
             liveness.tick(step, &open, start + step * second);
-            liveness.is_blocked(&open, step * 300)
+            liveness.is_blocked(&open, hang_timeout)
         })
     }
 
@@ -147,6 +162,13 @@ mod tests {
         assert_eq!(restart(true, &[(0, 60), (10, 3600)]), Some(60));
         assert_eq!(restart(true, &[(10, 3600)]), Some(30));
         assert_eq!(restart(true, &[(0, 60)]), Some(300));
+    }
+
+    #[test]
+    fn call_whose_host_waits_is_not_interrupted_by_default() {
+        assert_eq!(restart_with(None, true, &[(0, 3600), (10, 3600)]), None);
+        assert_eq!(restart_with(None, true, &[(0, 60), (10, 3600)]), Some(60));
+        assert_eq!(restart_with(None, true, &[(0, 60)]), Some(300));
     }
 
     #[test]
