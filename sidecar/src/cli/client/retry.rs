@@ -40,7 +40,7 @@ pub(crate) struct RetryArgs {
     /// Exit with an error when the node does not answer or the connection ends, instead of
     /// connecting again
     #[arg(long, visible_alias = "no-reconnect")]
-    exit_with_node: bool,
+    pub(crate) exit_with_node: bool,
 }
 
 /// Paces the attempts to reach a node, and tells the user once when they begin.

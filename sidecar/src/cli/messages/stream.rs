@@ -50,8 +50,6 @@ pub(crate) struct WriteArgs {
 }
 
 /// Print a stream while it grows; fail unless all of it was printed and it ended as complete
-///
-/// If the connection ends, the command tries for 30 s to continue on any node.
 #[derive(Debug, Args)]
 pub(crate) struct FollowArgs {
     /// The id of the stream, which may be on any node
@@ -69,8 +67,9 @@ pub(crate) struct FollowArgs {
     /// The number of chunks to skip
     #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
-    #[command(flatten)]
-    retry: RetryArgs,
+    /// If the connection ends, try for 30 s to continue on any node
+    #[arg(long)]
+    reconnect: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -163,7 +162,10 @@ async fn push_input(node: &mut Requests, opened: &Opened) -> anyhow::Result<()> 
 
 async fn follow(args: FollowArgs) -> anyhow::Result<()> {
     let is_named = args.id.as_ref().is_none_or(|id| id.name().is_some());
-    let mut node = connect(args.client, args.retry, is_named).await?;
+    let retry = RetryArgs {
+        exit_with_node: !args.reconnect,
+    };
+    let mut node = connect(args.client, retry, is_named).await?;
     let id = match args.name {
         None => args.id.context("give the id or the name of a stream")?,
         Some(name) => {

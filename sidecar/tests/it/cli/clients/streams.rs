@@ -54,6 +54,29 @@ fn follower_fails_if_the_stream_is_aborted_or_its_start_is_gone() {
 }
 
 #[test]
+fn follower_reconnects_only_if_it_is_asked_to() {
+    let node = Node::start(&[]);
+    let (_writer, mut input, id) = write(&node, &[]);
+    let mut plain = follow(&node, &id);
+    let mut command = tidings(&["stream", "follow", &id, "--server", &node.client]);
+    command.arg("--reconnect");
+    let mut reconnecting = Running::start(command);
+    input.write_all(b"x").unwrap();
+    let mut outputs = [plain.stdout(), reconnecting.stdout()];
+    for output in &mut outputs {
+        output.read_exact(&mut [0]).unwrap();
+    }
+    node.running.signal(Signal::KILL);
+    reconnecting.says("trying until");
+    let (code, said) = plain.end();
+    assert_eq!(code, Some(1));
+    assert!(
+        said.contains("from chunk 1") && !said.contains("trying until"),
+        "{said}"
+    );
+}
+
+#[test]
 fn writer_that_waits_for_its_reader_passes_more_than_a_stream_keeps() {
     let node = Node::start(&[]);
     let (writer, mut input, id) = write(&node, &["--wait-for-reader"]);
