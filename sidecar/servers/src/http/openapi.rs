@@ -1,5 +1,7 @@
 //! Makes the OpenAPI document from the descriptions of the routes and the types that they name.
 
+use std::collections::BTreeMap;
+
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, Transform};
 use schemars::{Schema, SchemaGenerator};
@@ -25,8 +27,18 @@ pub(super) fn document(routes: &[Route]) -> Value {
     };
     let mut document: Value =
         serde_json::from_str(include_str!("openapi_head.json")).expect("the file is JSON");
+    let orders = released_parameter_orders();
     for route in routes {
-        document["paths"][route.path][route.method.to_lowercase()] = types.operation(route);
+        let mut operation = types.operation(route);
+        if let Some(order) = orders.get(route.id)
+            && let Some(Value::Array(parameters)) = operation.get_mut("parameters")
+        {
+            parameters.sort_by_key(|parameter| {
+                let position = order.iter().position(|name| parameter["name"] == *name);
+                position.unwrap_or(order.len())
+            });
+        }
+        document["paths"][route.path][route.method.to_lowercase()] = operation;
     }
     for response in shared_refusals() {
         document["components"]["responses"][&response.status] = types.response(&response);
@@ -38,6 +50,13 @@ pub(super) fn document(routes: &[Route]) -> Value {
     document["components"]["schemas"] = types.into_schemas().into();
     document.sort_all_objects();
     document
+}
+
+/// Returns the released parameters by the id of their route. Generated clients take parameters by
+/// position, so these keep their order, and new ones follow them.
+pub(super) fn released_parameter_orders() -> BTreeMap<&'static str, Vec<&'static str>> {
+    serde_json::from_str(include_str!("openapi_parameter_order.json"))
+        .expect("the file has lists of names")
 }
 
 /// Returns the refusals that many routes have, with their names in place of a status.

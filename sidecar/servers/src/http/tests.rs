@@ -28,14 +28,35 @@ async fn served_methods(base: &str, path: &str) -> Vec<String> {
     methods.filter(|method| method != "head").collect()
 }
 
-#[tokio::test]
-async fn openapi_document_has_every_route_and_no_other() {
+/// Returns a node and the base of its URLs.
+async fn start() -> (Node, String) {
     let node = Node::start(tidings::Config::default(), None).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let base = format!("http://{}", listener.local_addr().unwrap());
     let clients = Clients::new(&node, GatewayConfig::default(), None);
     serve(&node, listener, HttpConfig::default(), &clients);
+    (node, base)
+}
 
+#[tokio::test]
+async fn released_parameters_keep_their_positions() {
+    let (_node, base) = start().await;
+    let response = reqwest::get(format!("{base}/v1/openapi.json")).await;
+    let document: Value = response.unwrap().json().await.unwrap();
+    let mut orders = openapi::released_parameter_orders();
+    let paths = document["paths"].as_object().unwrap().values();
+    for operation in paths.flat_map(|path| path.as_object().unwrap().values()) {
+        let id = operation["operationId"].as_str().unwrap();
+        for (position, name) in orders.remove(id).into_iter().flatten().enumerate() {
+            assert_eq!(operation["parameters"][position]["name"], name, "{id}");
+        }
+    }
+    assert!(orders.is_empty(), "routes are missing: {orders:?}");
+}
+
+#[tokio::test]
+async fn openapi_document_has_every_route_and_no_other() {
+    let (_node, base) = start().await;
     let mut served = BTreeSet::new();
     for path in routed_paths() {
         let template = match path.starts_with("/page/") {
