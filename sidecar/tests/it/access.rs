@@ -374,6 +374,19 @@ async fn client_is_told_when_a_reload_ends_its_gap_subscription() {
     assert!(client.ask("UNSUB 7\r\n").await.is_empty());
 }
 
+#[tokio::test]
+async fn first_identity_lets_a_client_with_its_token_reconnect_without_an_error() {
+    let server = TestServer::start(false).await;
+    let options = ConnectOptions::with_token("t0ken".into());
+    let (_client, mut events) = connected(options, &server).await;
+    let mut next = async || timeout(DEADLINE, events.recv()).await.unwrap().unwrap();
+    assert_eq!(next().await, "connected");
+    let config = identities(&server.key);
+    server.sidecar.identities().replace(&config).unwrap();
+    assert_eq!(next().await, "disconnected");
+    assert_eq!(next().await, "connected");
+}
+
 /// Connects a client of async-nats, and returns it with the events that it reports.
 async fn connected(
     options: ConnectOptions,

@@ -143,7 +143,7 @@ pub(super) async fn admit(
     context: &Arc<GatewayContext>,
     framed: &mut FramedStream,
     greeting: &mut Output,
-    registration: &ClientRegistration,
+    registration: &mut ClientRegistration,
 ) -> Result<(Client, Inbox), CloseReason> {
     framed.stream.write_all(greeting).await?;
     let identities = &context.config.identities;
@@ -190,7 +190,7 @@ async fn open_session(
     context: &GatewayContext,
     options: &ConnectOptions,
     credentials: ShownCredentials,
-    registration: &ClientRegistration,
+    registration: &mut ClientRegistration,
 ) -> Result<(Session, Inbox, Option<Arc<Login>>), CloseReason> {
     let identities = &context.config.identities;
     let claim = identities.choose(credentials.claims(registration.nonce.as_deref()));
@@ -206,6 +206,7 @@ async fn open_session(
         NotAuthenticated::NoPolicy => ClientError::NoPolicy,
         NotAuthenticated::Token(cause) => ClientError::TokenRefused(cause),
     })?;
+    registration.is_open_access = admitted.is_open_access;
     // With identities, the role decides the scope. Without them, a client may name one.
     let scope = match admitted.is_open_access {
         true => credentials.scope()?,

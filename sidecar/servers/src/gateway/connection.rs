@@ -85,7 +85,7 @@ async fn open(context: &Arc<GatewayContext>, client: AcceptedClient) -> Option<C
         mut greeting,
     } = client;
     let mut framed = FramedStream::new(stream, context);
-    let admitting = admission::admit(context, &mut framed, &mut greeting, &registration);
+    let admitting = admission::admit(context, &mut framed, &mut greeting, &mut registration);
     let admitting = timeout(context.config.connect_timeout.get(), admitting);
     let admitted = match context.node.leaving().run_until_cancelled(admitting).await {
         Some(Ok(admitted)) => admitted,
@@ -188,6 +188,9 @@ impl Connection {
     async fn serve(&mut self) -> CloseReason {
         loop {
             if let Err(reason) = self.step().await {
+                if self.registration.is_open_access && reason == ClientError::NotAuthorized.into() {
+                    return CloseReason::OpenAccessEnded;
+                }
                 return self.client.token_error().map_or(reason, Into::into);
             }
         }

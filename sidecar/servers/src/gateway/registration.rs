@@ -34,6 +34,8 @@ pub(crate) struct ClientRegistration {
     tls: TlsOffer,
     /// Whether the client can use the addresses of other nodes, which are for TCP.
     pub(crate) can_move: bool,
+    /// Whether the client was admitted while the node had no identities.
+    pub(crate) is_open_access: bool,
     /// The last announcement that the client has received since its first PONG.
     announced: Option<Arc<Announcement>>,
     /// Whether there may be an announcement that the client has not received.
@@ -65,6 +67,7 @@ impl ClientRegistration {
             nonce: clients.config().identities.nonce(),
             record,
             can_move: addr.is_some(),
+            is_open_access: false,
             peer,
             local,
             tls,

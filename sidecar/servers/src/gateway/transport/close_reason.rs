@@ -22,6 +22,9 @@ pub(crate) enum CloseReason {
     Disconnected(io::ErrorKind),
     /// The gateway closes the connection and sends the client this error.
     Refused(ClientError),
+    /// The node has got its first identity. The client gets no error, because many clients would give
+    /// up instead of reconnecting with their credentials.
+    OpenAccessEnded,
     /// The node stops. The client's remaining messages are in its output already.
     NodeStopped,
 }
@@ -35,6 +38,9 @@ impl CloseReason {
                 warn!(%peer, "disconnected a slow client");
             }
             Self::Refused(error) => info!(%peer, %error, "closed a client's connection"),
+            Self::OpenAccessEnded => {
+                info!(%peer, "closed a client's connection so that it authenticates")
+            }
             Self::NodeStopped => {
                 debug!(%peer, "closed a client's connection because the node is stopping")
             }
@@ -46,6 +52,7 @@ impl CloseReason {
         match self {
             Self::Disconnected(_) => "Client Closed",
             Self::Refused(error) => error.close_reason(),
+            Self::OpenAccessEnded => ClientError::NotAuthorized.close_reason(),
             Self::NodeStopped => "Server Shutdown",
         }
     }
@@ -64,7 +71,7 @@ impl CloseReason {
         let code = match self {
             Self::Disconnected(_) => CloseCode::Normal,
             Self::Refused(_) => CloseCode::Policy,
-            Self::NodeStopped => CloseCode::Away,
+            Self::OpenAccessEnded | Self::NodeStopped => CloseCode::Away,
         };
         let closing = async {
             stream.write_all(&mut out).await?;
