@@ -21,7 +21,7 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use tidings::Node;
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{debug, info};
@@ -47,6 +47,7 @@ pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_po
         host_policy,
         connections: Mutex::default(),
     });
+    let refusals = Arc::new(Semaphore::new(CONCURRENT_REFUSALS_MAX));
     let mut number = 0;
     loop {
         let (stream, peer, slot) = acceptor.next().await;
@@ -59,7 +60,13 @@ pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_po
         };
         let Some(slot) = slot else {
             info!(%peer, "refused an HTTP connection: too many connections");
-            server.refuse(stream, RemoteAddr(peer)).await;
+            let refusal = Arc::clone(&server).refuse(stream, RemoteAddr(peer));
+            match Arc::clone(&refusals).try_acquire_owned() {
+                Ok(permit) if !acceptor.is_out_of_files() => {
+                    node.spawn(refusal.map(|()| drop(permit)));
+                }
+                _ => refusal.await,
+            }
             continue;
         };
         number += 1;
@@ -155,8 +162,8 @@ impl Drop for ConnectionGuard {
 
 impl Server {
     /// Answers one request with status 503. It must read the request, because an `EventSource` needs another
-    /// answer. No connection is accepted meanwhile, because this one may have the last file descriptor.
-    async fn refuse(&self, stream: TcpStream, remote: RemoteAddr) {
+    /// answer.
+    async fn refuse(self: Arc<Self>, stream: TcpStream, remote: RemoteAddr) {
         let refusal = async || {
             (
                 [(CONNECTION, "close")],
@@ -277,6 +284,8 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 const END_MAX: Duration = Duration::from_secs(1);
 /// How long a connection without a slot has for its request. After that, it is closed without an answer.
 const REFUSAL_MAX: Duration = Duration::from_millis(100);
+/// How many connections are refused in the background. A further one delays the next accept.
+const CONCURRENT_REFUSALS_MAX: usize = 16;
 /// How long a caller may read nothing of what is written to it.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of a request's head, in bytes.

@@ -58,7 +58,7 @@ impl<L: Listener> Acceptor<L> {
 
     /// Waits for the next connection. Returns it with its peer and its slot, which the caller keeps
     /// as long as it serves the connection. If all slots are taken, there is none, and the caller
-    /// must close the connection before the next call.
+    /// must close the connection: before the next call if the process [is out of files](Self::is_out_of_files).
     pub(crate) async fn next(&mut self) -> (L::Stream, L::Addr, Option<OwnedSemaphorePermit>) {
         if self.spare_fd.is_none() {
             self.spare_fd = reserve_fd(&self.listener);
@@ -89,6 +89,11 @@ impl<L: Listener> Acceptor<L> {
                 sleep(RETRY_DELAY).await;
             }
         }
+    }
+
+    /// Whether the last connection may have taken the spare descriptor.
+    pub(crate) fn is_out_of_files(&self) -> bool {
+        self.spare_fd.is_none()
     }
 
     pub(crate) async fn slot(&self) -> Option<OwnedSemaphorePermit> {
