@@ -81,7 +81,10 @@ fn source(targets: &[SocketAddr], net: &dyn Net) -> Option<IpAddr> {
 
 /// Returns one address of a host: if possible one with a route, and IPv4.
 async fn look_up(host: &str, net: &dyn Net) -> Option<SocketAddr> {
-    let addrs = timeout(LOOKUP_MAX, lookup_host(host)).await.ok()?.ok()?;
+    let addrs = timeout(STARTUP_LOOKUP_MAX, lookup_host(host))
+        .await
+        .ok()?
+        .ok()?;
     addrs.min_by_key(|addr| (net.source_addr(*addr).is_err(), addr.is_ipv6()))
 }
 
@@ -99,7 +102,7 @@ fn load(data_dir: &Path) -> Option<IpAddr> {
 
 const FILE: &str = "address";
 /// How long a slow name server may delay the start.
-const LOOKUP_MAX: Duration = Duration::from_secs(1);
+const STARTUP_LOOKUP_MAX: Duration = Duration::from_secs(1);
 /// Addresses for documentation (RFC 5737, RFC 3849), which no machine has. They are reached through
 /// the default route. Nothing is ever sent there.
 const FAR_AWAY: [SocketAddr; 2] = [

@@ -101,7 +101,7 @@ impl Node {
         let Some(transport) = self.transport() else {
             return Diagnosis::new(Verdict::Refused, "this node has no certificate");
         };
-        let found = timeout(LOOKUP_MAX, lookup_host(seed.as_str())).await;
+        let found = timeout(DIAGNOSIS_LOOKUP_MAX, lookup_host(seed.as_str())).await;
         let mut addrs: Vec<_> = found.into_iter().flatten().flatten().collect();
         if seed.addr().is_none() {
             let stand_in = transport.name_seed(seed.as_str(), &addrs);
@@ -192,6 +192,6 @@ impl Node {
 /// The addresses that all callers together may test at a time. Further ones wait.
 pub(super) const DIAGNOSES_MAX: usize = 64;
 /// Long enough for the resolver to try a second name server.
-const LOOKUP_MAX: Duration = Duration::from_secs(6);
+const DIAGNOSIS_LOOKUP_MAX: Duration = Duration::from_secs(6);
 /// Shorter than the time for which `tidings doctor` waits.
 const DIAGNOSIS_MAX: Duration = Duration::from_secs(8);
