@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, Transform};
 use schemars::{Schema, SchemaGenerator};
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use tidings::access::Operation;
 
@@ -18,7 +19,61 @@ struct Types {
     outputs: SchemaGenerator,
 }
 
-pub(super) fn document(routes: &[Route]) -> Value {
+/// Writes a part of the document with the [`RELEASED_FIELD_ORDERS`], which a [`Value`] cannot keep.
+struct Ordered<'a> {
+    value: &'a Value,
+    /// The keys that lead to the value, each after a space.
+    path: String,
+}
+
+impl Serialize for Ordered<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Value::Object(object) = self.value else {
+            return self.value.serialize(serializer);
+        };
+        let mut fields: Vec<_> = object.iter().collect();
+        for &(path, order) in RELEASED_FIELD_ORDERS {
+            if self.path.trim_start() == path {
+                fields.sort_by_key(|(key, _)| {
+                    let position = order.iter().position(|name| *name == key.as_str());
+                    position.unwrap_or(order.len())
+                });
+            }
+        }
+        serializer.collect_map(fields.into_iter().map(|(key, value)| {
+            let path = format!("{} {key}", self.path);
+            (key, Ordered { value, path })
+        }))
+    }
+}
+
+/// Generated clients take the fields of a request's body by position.
+const RELEASED_FIELD_ORDERS: &[(&str, &[&str])] = &[
+    (
+        "components schemas NewTopicDescription properties",
+        &[
+            "description",
+            "content_type",
+            "owner",
+            "schema",
+            "json_schema",
+        ],
+    ),
+    (
+        "paths /v1/mcp/agents post requestBody content application/json schema properties",
+        &["name", "session", "resumed", "wake_for", "jobs"],
+    ),
+];
+
+pub(super) fn text(routes: &[Route]) -> String {
+    let ordered = Ordered {
+        value: &document(routes),
+        path: String::new(),
+    };
+    serde_json::to_string_pretty(&ordered).expect("a JSON value can be written") + "\n"
+}
+
+fn document(routes: &[Route]) -> Value {
     let mut settings = SchemaSettings::draft2020_12();
     settings.definitions_path = "/components/schemas".into();
     let mut types = Types {

@@ -52,7 +52,7 @@ impl RouteTable {
         .json::<Map<String, Value>>();
         let path = route.path;
         self.describe(route);
-        let make = move || Bytes::from(format!("{:#}\n", openapi::document(&self.described)));
+        let make = move || Bytes::from(openapi::text(&self.described));
         let document = Arc::new(LazyLock::new(make));
         let send = async move || {
             (

@@ -55,6 +55,21 @@ async fn released_parameters_keep_their_positions() {
 }
 
 #[tokio::test]
+async fn released_fields_of_a_body_keep_their_order() {
+    let (_node, base) = start().await;
+    let response = reqwest::get(format!("{base}/v1/openapi.json")).await;
+    let text = response.unwrap().text().await.unwrap();
+    for (body, earlier, later) in [
+        ("NewTopicDescription", "owner", "json_schema"),
+        ("/v1/mcp/agents", "session", "resumed"),
+    ] {
+        let (_, rest) = text.split_once(&format!("{body:?}:")).unwrap();
+        let position = |field: &str| rest.find(&format!("{field:?}:")).unwrap();
+        assert!(position(earlier) < position(later), "{body}");
+    }
+}
+
+#[tokio::test]
 async fn openapi_document_has_every_route_and_no_other() {
     let (_node, base) = start().await;
     let mut served = BTreeSet::new();
