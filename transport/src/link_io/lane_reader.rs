@@ -115,13 +115,14 @@ impl LinkReader {
             change: 0,
         };
         let mut decoder = FrameDecoder::new(self.links.local.frame_bytes_max);
-        let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
+        let mut chunks = vec![Bytes::new(); CHUNKS_MIN];
         while let Some(count) = stream.read_chunks(&mut chunks).await? {
             let received = &mut chunks[..count];
             let bytes = received.iter().map(Bytes::len).sum();
             // The originals stay, so that no part of a chunk looks unique to the receiver.
             let mut unread = received.iter().cloned();
             let mut frames = Vec::new();
+            let first = cursor.next;
             loop {
                 let notice = decoder.read(&mut unread, &mut frames);
                 self.deliver(&mut cursor, &frames).await?;
@@ -142,7 +143,8 @@ impl LinkReader {
             self.links.busy.add(&self.link.peer);
             self.link.confirmations.record(lane, bytes);
             // A peer that sends without a pause must not keep other tasks from running.
-            if count == CHUNKS_MAX {
+            if count == chunks.len() {
+                chunks.resize(next_read_chunks(count, cursor.next - first), Bytes::new());
                 yield_now().await;
             } else {
                 consume_budget().await;
@@ -244,9 +246,32 @@ impl LinkReader {
     }
 }
 
-/// The number of chunks taken from QUIC at a time.
-const CHUNKS_MAX: usize = 32;
+/// Returns how many chunks to take from QUIC after a read whose `chunks` held this many `frames`.
+///
+/// A read wakes each subscriber once, and costs a write to its socket. So large frames need long reads.
+/// With small frames, a long read would only delay the other lanes.
+fn next_read_chunks(chunks: usize, frames: u64) -> usize {
+    let frames = usize::try_from(frames).unwrap_or(usize::MAX);
+    (chunks * FRAMES_PER_READ / frames.max(1)).clamp(CHUNKS_MIN, CHUNKS_MAX)
+}
+
+const FRAMES_PER_READ: usize = 200;
+const CHUNKS_MIN: usize = 32;
+const CHUNKS_MAX: usize = 128;
 /// The number of frames of a backlog that the receiver gets before it is asked for room again.
 const BACKLOG_STEP: usize = 16;
 /// More frames than links can lose in any realistic time.
 const LOST_MAX: u64 = 1 << 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_are_long_only_while_frames_are_large() {
+        assert_eq!(next_read_chunks(32, 0), CHUNKS_MAX);
+        assert_eq!(next_read_chunks(32, 100), 64);
+        assert_eq!(next_read_chunks(64, 200), 64);
+        assert_eq!(next_read_chunks(128, 10_000), CHUNKS_MIN);
+    }
+}
