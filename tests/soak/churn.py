@@ -15,8 +15,6 @@ import tidings
 
 SUBSCRIPTIONS_PER_NODE = 300
 BATCH = 25
-BATCH_DURING_UPGRADE = 3
-"""The previous release is an unoptimised build, and makes all nodes send each change by gossip, which is costly."""
 
 
 class Subscriber:
@@ -31,11 +29,11 @@ class Subscriber:
         self.lock = asyncio.Lock()
         """Keeps the subscriptions from changing while they are checked."""
 
-    async def replace_batch(self, size: int) -> None:
+    async def replace_batch(self) -> None:
         if self.lock.locked():
             return  # On a slow machine, waiting batches would pile up and keep the check from ever running.
         async with self.lock:
-            for topic in itertools.islice(self.topics, size):
+            for topic in itertools.islice(self.topics, BATCH):
                 if len(self.subscriptions) == SUBSCRIPTIONS_PER_NODE:
                     await self.subscriptions.popleft().leave()
                 self.subscriptions.append(await self.agent.join(topic, wait_for_all=False))
@@ -62,14 +60,13 @@ class Subscriber:
 class Churn:
     def __init__(self, subscribers: list[Subscriber]) -> None:
         self.subscribers = subscribers
-        self.batch = BATCH_DURING_UPGRADE
 
     def load(self) -> Load:
         return Load("churn rounds", self.run_round, 2)
 
     async def run_round(self, name: str) -> None:
         subscriber, other = random.sample(self.subscribers, 2)
-        await subscriber.replace_batch(self.batch)
+        await subscriber.replace_batch()
         await subscriber.ask_on_new_topic(other.node, name)
 
     async def check_views(self, _name: str) -> None:

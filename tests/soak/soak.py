@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from churn import BATCH, Churn, churn_on
+from churn import Churn, churn_on
 from footprint import GROWTH_MIB_MAX, Footprint, disk_mib, memory_mib
 from nodes import Node, cluster
 from restarts import restart, upgrade, wait_for_residents
@@ -101,8 +101,6 @@ class Soak:
         succeeded_before = self.succeeded.copy()
         interrupted_before = self.interrupted.total()
         event = await self.restart_a_node(interval - 1) if interval else "start"
-        if self.turns.nodes == self.nodes:
-            churn.batch = BATCH
         await self.attempt("views", churn.check_views, f"the views after {event}")
 
         end = max(end, time.monotonic() + CALM_SECONDS_MIN)
