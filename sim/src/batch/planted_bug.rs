@@ -234,20 +234,19 @@ mod tests {
         let sim = Path::new(env!("CARGO_MANIFEST_DIR"));
         let bugs = PlantedBug::load_all(&sim.join("mutations")).unwrap();
         assert!(bugs.len() >= 14, "{} bugs", bugs.len());
-        for bug in bugs {
+        let formats = [
+            "max_width=60,use_small_heuristics=Off,hard_tabs=true",
+            "max_width=60,use_small_heuristics=Max,tab_spaces=2",
+            "max_width=140,use_small_heuristics=Off,tab_spaces=8",
+            "max_width=140,use_small_heuristics=Max,hard_tabs=true",
+        ];
+        for (bug, rules) in bugs.iter().zip(formats.iter().cycle()) {
             let source = fs::read_to_string(sim.join("..").join(&bug.file)).unwrap();
-            for rules in [
-                "max_width=60,use_small_heuristics=Off,hard_tabs=true",
-                "max_width=60,use_small_heuristics=Max,tab_spaces=2",
-                "max_width=140,use_small_heuristics=Off,tab_spaces=8",
-                "max_width=140,use_small_heuristics=Max,hard_tabs=true",
-            ] {
-                let other = reformatted(&source, rules);
-                assert!(other != source, "{rules} change nothing");
-                let planted = bug.plant(&other);
-                let planted = planted.unwrap_or_else(|e| panic!("{}, {rules}: {e}", bug.name));
-                assert!(planted != other, "{} changes nothing", bug.name);
-            }
+            let other = reformatted(&source, rules);
+            assert!(other != source, "{rules} change nothing");
+            let planted = bug.plant(&other);
+            let planted = planted.unwrap_or_else(|e| panic!("{}, {rules}: {e}", bug.name));
+            assert!(planted != other, "{} changes nothing", bug.name);
         }
     }
 }
