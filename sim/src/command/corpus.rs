@@ -51,6 +51,7 @@ impl Corpus {
         let scenarios = paths.iter().map(PathBuf::as_path);
         parallel::run(self.jobs, scenarios, run, |(path, result)| {
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
+            let seconds = result.as_ref().map_or(0.0, |ran| ran.cpu.as_secs_f64());
             let violation = match result {
                 Ok(ran) => {
                     cpu += ran.cpu;
@@ -61,7 +62,7 @@ impl Corpus {
                 Err(error) => Some(format!("{error:#}")),
             };
             match violation {
-                None => println!("ok     {name}"),
+                None => println!("ok     {name} ({seconds:.1} s)"),
                 Some(violation) => {
                     failed += 1;
                     println!("FAILED {name}: {violation}");

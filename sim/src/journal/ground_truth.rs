@@ -19,6 +19,8 @@ pub struct GroundTruth {
     pub hosts: Vec<HostState>,
     /// All sessions that were ever opened.
     pub sessions: Vec<SessionState>,
+    /// The memberships by topic, including those of ended sessions. Wildcard patterns have no key.
+    pub(crate) by_topic: BTreeMap<Option<Topic>, BTreeSet<(SessionNumber, MemberId)>>,
     /// All accepted messages, by publisher and number.
     pub messages: BTreeMap<(SessionNumber, u64), AcceptedMessage>,
     /// The present phase.
@@ -172,6 +174,7 @@ impl GroundTruth {
         Self {
             hosts: vec![HostState::default(); hosts],
             sessions: Vec::new(),
+            by_topic: BTreeMap::new(),
             messages: BTreeMap::new(),
             phase: Phase::Boot,
             false_deaths: 0,
@@ -234,6 +237,16 @@ impl GroundTruth {
                 .iter()
                 .filter(|(_, member)| member.until.is_none());
             present.map(move |(id, member)| (number, *id, &member.pattern))
+        })
+    }
+
+    /// Returns the present memberships on running nodes that match a topic, in any scope.
+    pub fn members_of(&self, topic: &Topic) -> impl Iterator<Item = (SessionNumber, MemberId)> {
+        let lists = [None, Some(topic.clone())].map(|key| self.by_topic.get(&key));
+        let candidates = lists.into_iter().flatten().flatten().copied();
+        candidates.filter(|(number, member)| {
+            let session = &self.sessions[*number];
+            self.is_open(session) && session.members[member].pattern.matches(topic)
         })
     }
 
@@ -326,6 +339,8 @@ impl GroundTruth {
                     until: None,
                 };
                 self.sessions[*session].members.insert(*member, truth);
+                let listed = self.by_topic.entry(pattern.try_into().ok()).or_default();
+                listed.insert((*session, *member));
             }
             TraceEvent::Updated {
                 session,
@@ -340,8 +355,11 @@ impl GroundTruth {
                 }
             }
             TraceEvent::Unsubscribed { session, member } => {
-                let member = self.sessions[*session].members.get_mut(member);
-                member.expect("a session ends what it has begun").until = Some(self.step);
+                let truth = self.sessions[*session].members.get_mut(member);
+                let truth = truth.expect("a session ends what it has begun");
+                truth.until = Some(self.step);
+                let listed = self.by_topic.entry(Topic::try_from(&truth.pattern).ok());
+                listed.or_default().remove(&(*session, *member));
             }
             TraceEvent::Published {
                 session,

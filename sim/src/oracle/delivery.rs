@@ -201,10 +201,7 @@ impl Delivery {
         *self.refused.entry(publisher.run()).or_default() += refused.len() as u64;
         let host = |session: SessionNumber| truth.sessions[session].host;
         let mut waiting = BTreeMap::new();
-        for (session, member, pattern) in truth.members() {
-            if !pattern.matches(topic) {
-                continue;
-            }
+        for (session, member) in truth.members_of(topic) {
             let absence =
                 truth
                     .absences

@@ -190,11 +190,9 @@ impl Gaps {
             return;
         }
         let mut waiting: BTreeMap<usize, Vec<_>> = BTreeMap::new();
-        for (session, member, pattern) in truth.members() {
+        for (session, member) in truth.members_of(topic) {
             let receiver = &truth.sessions[session];
-            let is_meant = receiver.host != host
-                && pattern.matches(topic)
-                && truth.is_meant(*from, session, *reach);
+            let is_meant = receiver.host != host && truth.is_meant(*from, session, *reach);
             let is_up = self.up.get(&(host, receiver.host)) == Some(&receiver.incarnation);
             let is_away = !is_up && self.known.contains(&(host, run, member));
             if is_meant && (shown.contains(&member) || is_away) {

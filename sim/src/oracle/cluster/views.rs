@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidings::view::{Incarnation, View};
 use tidings::{MemberId, Metadata, NodeId, Pattern, Scope, Topic};
 
-use crate::journal::GroundTruth;
+use crate::journal::{GroundTruth, SessionNumber};
 use crate::name;
 
 /// The contents of all views, once they match the ground truth.
@@ -24,27 +24,22 @@ impl Expected {
     /// Returns what the views should show at this moment.
     pub fn of(truth: &GroundTruth, name: impl Fn(usize) -> NodeId) -> Self {
         let names: Vec<NodeId> = (0..truth.hosts.len()).map(name).collect();
+        let describe = |(number, member): (SessionNumber, MemberId)| {
+            let node = names[truth.sessions[number].host].clone();
+            (node, member, truth.metadata(number, member).clone())
+        };
         let mut by_topic: BTreeMap<_, BTreeSet<Shown>> = BTreeMap::new();
         for (number, member, pattern) in truth.members() {
-            let session = &truth.sessions[number];
-            let (node, topic) = (names[session.host].clone(), (&session.scope, pattern));
-            let metadata = truth.metadata(number, member).clone();
-            let shown = (node, member, metadata);
-            by_topic.entry(topic).or_default().insert(shown);
+            let members = by_topic.entry((&truth.sessions[number].scope, pattern));
+            members.or_default().insert(describe((number, member)));
         }
-        let shown = |scope: &Scope, pattern: &Pattern| -> BTreeSet<Shown> {
-            let topic: Option<Topic> = pattern.as_str().parse().ok();
-            let is_shown = |other_scope: &Scope, other: &Pattern| match &topic {
-                _ if other_scope != scope => false,
-                Some(topic) => other.matches(topic),
-                None => other == pattern,
-            };
-            let shown = by_topic
-                .iter()
-                .filter(|((scope, other), _)| is_shown(scope, other));
-            shown
-                .flat_map(|(_, members)| members.iter().cloned())
-                .collect()
+        let shown = |scope: &Scope, pattern: &Pattern| match Topic::try_from(pattern) {
+            Ok(topic) => truth
+                .members_of(&topic)
+                .filter(|(number, _)| truth.sessions[*number].scope == *scope)
+                .map(describe)
+                .collect(),
+            Err(_) => by_topic[&(scope, pattern)].clone(),
         };
         Self {
             nodes: truth
