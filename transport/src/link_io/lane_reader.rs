@@ -143,7 +143,7 @@ impl LinkReader {
             self.links.busy.add(&self.link.peer);
             self.link.confirmations.record(lane, bytes);
             // A peer that sends without a pause must not keep other tasks from running.
-            if count == chunks.len() {
+            if count >= CHUNKS_MIN {
                 chunks.resize(next_read_chunks(count, cursor.next - first), Bytes::new());
                 yield_now().await;
             } else {
