@@ -14,7 +14,7 @@ use tidings_servers::sharing::revision::{
     ACKNOWLEDGED, CAPABILITIES, CLIENT_INFO, DISCOVER, LAST_WITH_HANDSHAKE, LISTEN, LISTS,
     STATELESS, UNSUPPORTED_VERSION, VERSION,
 };
-use tidings_servers::sharing::rpc::{METHOD_NOT_FOUND, Rpc};
+use tidings_servers::sharing::rpc::{INVALID_PARAMS, METHOD_NOT_FOUND, Rpc};
 use tokio::time::Instant;
 
 use super::outbox::Outbox;
@@ -150,7 +150,8 @@ impl Opening {
 
 fn is_unsupported(refusal: &Rpc) -> bool {
     let code = refusal.get(&["error", "code"]);
-    code == UNSUPPORTED_VERSION || code == METHOD_NOT_FOUND
+    // A stateless server may miss `_meta` before it looks at the method.
+    code == UNSUPPORTED_VERSION || code == METHOD_NOT_FOUND || code == INVALID_PARAMS
 }
 
 fn offers_changes(discovery: &Rpc) -> bool {

@@ -186,13 +186,15 @@ fn slow_server_without_a_handshake_serves_listens_itself() {
 
 #[test]
 fn host_with_a_handshake_can_use_a_server_without_one() {
-    let mut multiplexer = Multiplexer::with_handshake();
-    let handshake = last_sent(&mut multiplexer);
-    multiplexer.on_server(Rpc::error(&handshake.get(&["id"]), METHOD_NOT_FOUND, ""));
-    assert!(!multiplexer.is_discovering(), "a restart would not help");
-    answer_all(&mut multiplexer, &discovery());
-    multiplexer.on_caller(7, request("initialize", json!({})));
-    assert_eq!(delivered(&mut multiplexer, &["error"]), json!([[7, null]]));
+    for code in [-32601, -32602, -32022] {
+        let mut multiplexer = Multiplexer::with_handshake();
+        let handshake = last_sent(&mut multiplexer);
+        multiplexer.on_server(Rpc::error(&handshake.get(&["id"]), code, ""));
+        assert!(!multiplexer.is_discovering(), "a restart would not help");
+        answer_all(&mut multiplexer, &discovery());
+        multiplexer.on_caller(7, request("initialize", json!({})));
+        assert_eq!(delivered(&mut multiplexer, &["error"]), json!([[7, null]]));
+    }
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl Liveness {
         };
         let may_be_working =
             !self.answers_probes || open.iter().any(|at| *at <= probed_at + OVERTAKING_MAX);
-        if may_be_working && hang_timeout.is_none() {
+        if may_be_working && !open.is_empty() && hang_timeout.is_none() {
             return false;
         }
         let hang_timeout = hang_timeout.unwrap_or(DEFAULT_HANG_TIMEOUT);
@@ -175,5 +175,13 @@ mod tests {
     fn server_that_ignores_probes_may_be_idle() {
         assert_eq!(restart(false, &[]), None);
         assert_eq!(restart(false, &[(1001, 3600), (1010, 3600)]), Some(1300));
+    }
+
+    #[test]
+    fn server_that_ignores_probes_is_restarted_once_all_hosts_have_given_up() {
+        assert_eq!(
+            restart_with(None, false, &[(1001, 1060), (1010, 1500)]),
+            Some(1500)
+        );
     }
 }
