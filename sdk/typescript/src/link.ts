@@ -26,6 +26,9 @@ export interface Observer {
   closed?(error: TidingsError | undefined): void;
 }
 
+/** The client has no public way to forget its unanswered pings. The package depends on an exact version of it. */
+type ClientInternals = nats.NatsConnection & { protocol: { heartbeats: { _reset(): void } } };
+
 const MOVE_POLL_MS = 20;
 /** How long a move waits for the answers to requests that are under way. */
 const MOVE_GRACE_MS = 2_000;
@@ -42,6 +45,7 @@ export class Link {
   #isReady = true;
   /** A node announces its drain only once, and its later descriptions of itself omit it. */
   #isDrainAnnounced = false;
+  #infoAtLastPing: nats.ServerInfo | undefined;
   #wakeMove: (() => void) | undefined;
   #closeCause: Error | undefined;
   #failure: TidingsError | undefined;
@@ -172,6 +176,7 @@ export class Link {
       if (type === "disconnect" && this.#isUp) this.#goDown();
       else if (type === "reconnect" && !this.#isUp) void this.#restore();
       else if (type === "ldm" && this.#isReady) void this.#move();
+      else if (type === "ping") this.#noteSignOfLife();
     }
     const cause = (await this.client.closed()) ?? this.#closeCause;
     if (cause instanceof nats.AuthorizationError || cause instanceof nats.UserAuthenticationExpiredError) {
@@ -185,6 +190,12 @@ export class Link {
     for (const observer of this.observers) observer.closed?.(this.#failure);
     this.observers.clear();
     return this.#failure;
+  }
+
+  /** Under backpressure the node reads no pings, and repeats its INFO instead. The client would count only pongs. */
+  #noteSignOfLife(): void {
+    if (this.client.info !== this.#infoAtLastPing) (this.client as ClientInternals).protocol.heartbeats._reset();
+    this.#infoAtLastPing = this.client.info;
   }
 
   #goDown(): void {

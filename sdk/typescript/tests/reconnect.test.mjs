@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { createServer } from "node:net";
 import { test } from "node:test";
 import { DisconnectedError, TimeoutError } from "tidings";
 import { agentFor, eventually, NodeProcess, PATIENCE, readAll, within } from "./support.mjs";
@@ -138,4 +139,23 @@ test("an agent says when it has lost its node, and its calls keep their own time
     await within(assert.rejects(agent[call]("a", "", brief), { code: "disconnected", message: /within 100 ms/ }));
   await node.start();
   await eventually(() => agent.connected);
+});
+
+test("an agent needs no pongs as long as its node repeats its INFO, as under backpressure", async (t) => {
+  const info = `INFO ${JSON.stringify({ version: "2.11.0", max_payload: 1_000, tidings_stream_push: true })}\r\n`;
+  const unsent = Array(6).fill(info);
+  let answer = () => "PONG\r\n";
+  let isClosed = false;
+  const server = createServer((socket) => {
+    socket.write(info);
+    socket.on("data", (bytes) => `${bytes}`.match(/PING/g)?.forEach(() => socket.write(answer())));
+    socket.on("close", () => (isClosed = true)).on("error", () => {});
+  });
+  t.after(() => server.close());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  await agentFor(t, server.address().port, { pingInterval: 100, maxPingOut: 4, reconnect: false });
+
+  answer = () => unsent.pop() ?? "";
+  await eventually(() => isClosed);
+  assert.deepEqual(unsent, []);
 });

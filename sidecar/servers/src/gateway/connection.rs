@@ -250,10 +250,13 @@ impl Connection {
         let overdue =
             self.paused_since.unwrap_or(now) + self.registration.config().operation_timeout.get();
         let wake_at = if is_starved {
-            overdue.min(now + MEMORY_RETRY)
+            Some(overdue.min(now + MEMORY_RETRY))
+        } else if self.client.has_backpressure && self.may_take_deliveries() {
+            self.registration.show_life(&mut self.client, now)
         } else {
-            overdue
+            is_paused.then_some(overdue)
         };
+        let is_overdue_then = is_paused && wake_at == Some(overdue);
 
         let may_write = !self.client.out.is_empty() || self.framed.stream.has_pending_output();
         let interest = match (may_read, may_write) {
@@ -317,8 +320,8 @@ impl Connection {
                 Box::pin(self.client.session.finish()).await;
             },
             _ = self.ping_timer.tick() => self.check_silence()?,
-            () = sleep_until(wake_at), if is_paused || is_starved => {
-                if is_paused && wake_at == overdue {
+            () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {
+                if is_overdue_then {
                     return Err(ClientError::Stale.into());
                 }
             }

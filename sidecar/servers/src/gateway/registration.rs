@@ -1,6 +1,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -15,6 +16,9 @@ use super::protocol::reply;
 use super::transport::close_reason::CloseReason;
 use super::transport::peer::Peer;
 use tidings::Delivery;
+
+/// How often a client under backpressure gets a sign of life.
+const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A connection's entry among the clients of the gateway, until it is dropped. It records the
 /// client's traffic and the last announcement that the client has received.
@@ -43,6 +47,8 @@ pub(crate) struct ClientRegistration {
     is_drain_announced: bool,
     /// When the client was sent a PING that it has not answered yet.
     pub(crate) pinged_at: Option<Instant>,
+    /// When the next sign of life is due. `None` without backpressure since the client's last PING.
+    sign_of_life_at: Option<Instant>,
     /// The numbers of messages and of subscriptions at the last update.
     last_activity: (u64, usize),
     /// Why the connection ends.
@@ -75,6 +81,7 @@ impl ClientRegistration {
             may_have_announcement: true,
             is_drain_announced: false,
             pinged_at: None,
+            sign_of_life_at: None,
             last_activity: (0, 0),
             close_reason: CloseReason::Disconnected(io::ErrorKind::UnexpectedEof),
         })
@@ -126,6 +133,17 @@ impl ClientRegistration {
         }
     }
 
+    /// Repeats the INFO now and then for a client under backpressure, whose PINGs the node does not
+    /// read. Unlike a PING, it needs no answer through the blocked socket. Returns when to call again.
+    pub(crate) fn show_life(&mut self, client: &mut Client, now: Instant) -> Option<Instant> {
+        let announced = self.announced.as_ref()?;
+        if self.sign_of_life_at.take_if(|due| *due <= now).is_some() {
+            self.write_info(announced, false, client);
+        }
+        let next = now + SIGN_OF_LIFE_INTERVAL;
+        Some(*self.sign_of_life_at.get_or_insert(next))
+    }
+
     fn write_info(&self, announcement: &Announcement, is_drain: bool, client: &mut Client) {
         let mut info = self.info(announcement);
         info.max_payload = client.session.payload_bytes_max();
@@ -164,6 +182,7 @@ impl ClientRegistration {
                 let headers = publication.headers.map_or(0, <[u8]>::len);
                 self.record.count_in(headers + publication.payload.len());
             }
+            Op::Ping => self.sign_of_life_at = None,
             Op::Pong => {
                 if let Some(pinged_at) = self.pinged_at.take() {
                     self.record.set_round_trip(pinged_at.elapsed());

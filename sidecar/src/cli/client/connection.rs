@@ -14,7 +14,7 @@ use serde_json::Value;
 use tidings::{Message, Pattern, QueueGroup, Topic};
 use tidings_servers::api::{ErrorAnswer, Owner, ReceiptAnswer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cli::client::credentials::MISSING_CREDENTIALS;
 use crate::cli::client::protocol::{Operation, take_operation};
@@ -281,15 +281,17 @@ impl Client {
     /// If the node refused something, the error contains its reason.
     pub(crate) async fn flush(&mut self) -> anyhow::Result<()> {
         self.ping().await?;
-        let answered = timeout(ANSWER_TIMEOUT, async {
-            while self.unanswered_pings > 0 {
-                if let Some(message) = self.receive().await? {
-                    self.early.push_back(message);
-                }
+        let mut heard_at = Instant::now();
+        while self.unanswered_pings > 0 {
+            let received = timeout_at(heard_at + ANSWER_TIMEOUT, self.receive()).await;
+            self.early
+                .extend(received.unwrap_or_else(|_| Err(silent()))?);
+            // Backpressure may last as long as the node shows life, but messages must not pile up.
+            if self.early.is_empty() {
+                heard_at = Instant::now();
             }
-            anyhow::Ok(())
-        });
-        answered.await.unwrap_or_else(|_| Err(silent()))
+        }
+        Ok(())
     }
 
     /// Returns the sum of the receipts for the messages between the
@@ -603,6 +605,21 @@ mod tests {
         let error = received.unwrap_err();
         assert_eq!(error.to_string(), "the node does not answer");
         assert!(is_temporary(&error));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn flush_waits_as_long_as_the_node_shows_life() {
+        let (client, mut node) = client_of(INFO).await;
+        let mut client = client.unwrap();
+        let answer_late = async {
+            for line in [INFO, INFO, INFO, "PONG\r\n"] {
+                tokio::time::sleep(ANSWER_TIMEOUT / 2).await;
+                node.write_all(line.as_bytes()).await.unwrap();
+            }
+        };
+        tokio::join!(client.flush(), answer_late).0.unwrap();
+        let error = client.flush().await.unwrap_err();
+        assert_eq!(error.to_string(), "the node does not answer");
     }
 
     #[tokio::test]

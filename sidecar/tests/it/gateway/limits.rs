@@ -182,6 +182,30 @@ async fn client_under_backpressure_is_not_considered_gone() {
 }
 
 #[tokio::test]
+async fn client_under_backpressure_gets_signs_of_life() {
+    let _clock = SteadyClock::start();
+    let gateway = start_with(Config::default()).await;
+    let mut options = SessionOptions::default();
+    options.mailbox.messages_max = Count::of::<200>();
+    let (slow, mut inbox) = gateway.node.session(options).unwrap();
+    slow.subscribe(&"news".parse().unwrap()).unwrap();
+    let mut publisher = gateway.client(r#"{"verbose":false,"protocol":1}"#).await;
+    publisher.tell("").await;
+    publisher.info().await;
+
+    publisher.send("PUB news 0\r\n\r\n".repeat(4_000)).await;
+    let reading = async {
+        while inbox.recv().await.is_ok() {
+            sleep(Duration::from_millis(3)).await;
+        }
+    };
+    tokio::select! {
+        () = reading => panic!("the subscriber was cut off"),
+        _ = async { (publisher.info().await, publisher.info().await) } => {}
+    }
+}
+
+#[tokio::test]
 async fn a_client_that_never_reads_is_closed_as_soon_as_it_is_cut_off() {
     let mut config = Config::default();
     config.gateway.mailbox.messages_max = Count::of::<64>();
