@@ -16,7 +16,7 @@ const TOLERANCE: Duration = Duration::from_millis(600);
 const LAST_OFFERS: Duration = Duration::from_millis(300);
 /// The time in which a node opens the channel to a peer that it reaches.
 const CHANNEL_DELAY: Duration = Duration::from_millis(300);
-/// How long an owner whose store has failed on a full disk waits for absent holders afterwards.
+/// How long an owner waits for absent holders after an outage, or after its store has failed on a full disk.
 const CATCHING_UP: Duration = Duration::from_secs(5);
 /// Nodes count time in whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
@@ -340,7 +340,7 @@ impl Faults {
         } else if has_orphans || self.has_missed_departure {
             self.hold
         } else {
-            CATCHING_UP * u32::from(self.has_disk_been_full)
+            CATCHING_UP * u32::from(self.has_disk_been_full || !self.outages.is_empty())
         }
     }
 
