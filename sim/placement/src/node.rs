@@ -334,6 +334,7 @@ impl Node {
         self.disk.owed.0 &= holders.0;
         self.disk.owed_content.0 &= holders.0;
         self.disk.lacks_copy |= kept.lacks_copy;
+        self.is_review_due |= kept.is_orphan;
         let new = Held {
             status: &kept.status,
             is_owned: kept.is_owned,

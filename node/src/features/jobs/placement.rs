@@ -91,6 +91,9 @@ pub(crate) struct Kept {
     /// Whether this store has raised the version.
     pub(crate) is_decision: bool,
     pub(crate) is_takeover: bool,
+    /// Whether this store succeeds a replaced owner, unless a peer has inherited the job. The node has to hear
+    /// from its peers, and then ask again with [`Event::PeersChanged`].
+    pub(crate) is_orphan: bool,
     /// The holders that have to get the status, each with whether it needs the content too.
     pub(crate) tell: Vec<(Holder, bool)>,
     /// Whether the job needs a further holder, and no store can take it.
@@ -136,7 +139,7 @@ pub(crate) fn reconcile(
     }
     if event.is_news_of_peers() {
         draft.rejoin();
-        draft.is_takeover = !draft.is_owned && draft.successor() == Some(peers.me());
+        draft.is_takeover = draft.is_successor() && !draft.is_orphan();
         draft.is_owned |= draft.is_takeover;
     }
     if draft.is_owned {
@@ -257,6 +260,16 @@ impl<'a, K: Knowledge> Draft<'a, K> {
         self.others_that_remain().chain([self.peers.me()]).max()
     }
 
+    fn is_successor(&self) -> bool {
+        !self.is_owned && self.successor() == Some(self.peers.me())
+    }
+
+    fn is_orphan(&self) -> bool {
+        matches!(self.event, Event::Copy(..) | Event::Share(_))
+            && self.is_successor()
+            && self.peers.presence(&self.status.owner) == Presence::Replaced
+    }
+
     /// Names this store as the owner, drops replaced holders, and adds a holder if a copy is missing.
     fn maintain(&mut self, copies: u8) {
         let me = self.peers.me();
@@ -317,6 +330,7 @@ impl<'a, K: Knowledge> Draft<'a, K> {
                 .map(|holder| (holder.clone(), self.needs_content(holder)))
                 .collect(),
             twin_source: self.twin_source().cloned(),
+            is_orphan: self.is_orphan(),
             status: self.status,
             is_owned: self.is_owned,
             is_from_copy: self.is_from_copy,
@@ -357,6 +371,11 @@ impl<'a, K: Knowledge> Draft<'a, K> {
             let has_changed = self.is_new || status != self.before.status;
             return has_changed && (holder != from || status.holders.iter().any(is_unknown));
         }
+        // An unreachable owner cannot introduce this store to a further holder, which may be its heir.
+        let is_stranger = self.is_new || !self.before.status.holders.contains(holder);
+        if is_stranger && holder != from && self.is_unreachable(&status.owner) {
+            return true;
+        }
         // A holder that misses the end would run the job again. A store that has forgotten the job does not
         // pass the end on, or the holders could bring the job back to each other for ever.
         let is_leaving = !self.is_staying(from);
@@ -378,17 +397,13 @@ impl<'a, K: Knowledge> Draft<'a, K> {
     }
 
     fn twin_source(&self) -> Option<&Holder> {
-        let is_unreachable = |holder| {
-            let presence = self.peers.presence(holder);
-            presence != Presence::Here && !presence.is_connected()
-        };
         let Status {
             owner,
             holders,
             state,
             ..
         } = self.before.status;
-        if self.is_new && is_unreachable(owner) {
+        if self.is_new && self.is_unreachable(owner) {
             return Some(owner);
         }
         let me = self.peers.me();
@@ -406,7 +421,7 @@ impl<'a, K: Knowledge> Draft<'a, K> {
         holders.iter().find(|&holder| {
             is_inherited
                 && holder != owner
-                && is_unreachable(holder)
+                && self.is_unreachable(holder)
                 && self.peers.presence(holder) != Presence::Left
         })
     }
@@ -430,6 +445,11 @@ impl<'a, K: Knowledge> Draft<'a, K> {
     fn others_that_remain(&self) -> impl Iterator<Item = &Holder> {
         self.others()
             .filter(|holder| !self.peers.presence(holder).is_gone())
+    }
+
+    fn is_unreachable(&self, holder: &Holder) -> bool {
+        let presence = self.peers.presence(holder);
+        presence != Presence::Here && !presence.is_connected()
     }
 
     fn is_staying(&self, holder: &Holder) -> bool {

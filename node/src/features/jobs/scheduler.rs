@@ -138,6 +138,7 @@ impl Scheduler {
             changes: VecDeque::new(),
             debts: Vec::new(),
             twin_sources: Vec::new(),
+            orphans: Vec::new(),
         };
         if !std::mem::replace(&mut self.is_loaded, true) {
             self.parts.load(&mut ledger)?;
@@ -343,6 +344,10 @@ impl Parts {
                 self.delays.follow(ledger, row);
             }
             runs::follow(ledger, change)?;
+        }
+        if !ledger.orphans.is_empty() {
+            self.replicator.look_for_heirs(ledger.moment.now);
+            self.repair.add(ledger.orphans.drain(..));
         }
         self.replicator.follow(ledger);
         self.twins.add_suspects(ledger)

@@ -21,8 +21,8 @@ pub(super) struct Repair {
     staying: BTreeMap<u64, bool>,
     is_due: bool,
     sweep: Option<Sweep>,
-    /// The jobs that have changed their state in this step, and so could escape the sweep.
-    moved: Vec<JobId>,
+    /// The jobs that could escape a sweep: orphans, and those that have changed their state during one.
+    strays: BTreeSet<JobId>,
 }
 
 impl Repair {
@@ -30,8 +30,12 @@ impl Repair {
         if let (Some(_), Some(old), Some(new)) = (&self.sweep, &change.old, &change.new)
             && old.record.status.state != new.record.status.state
         {
-            self.moved.push(new.record.id);
+            self.strays.insert(new.record.id);
         }
+    }
+
+    pub(super) fn add(&mut self, orphans: impl Iterator<Item = JobId>) {
+        self.strays.extend(orphans);
     }
 
     pub(super) fn advance(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
@@ -58,10 +62,11 @@ impl Repair {
             ledger.tables.summary.lacks_copies = false;
             self.sweep = Some(Sweep::all());
         }
-        for id in std::mem::take(&mut self.moved) {
+        for id in std::iter::from_fn(|| self.strays.pop_first()).take(BATCH_MAX) {
             if let Some(row) = ledger.tables.row(id)? {
                 ledger.reconcile(row, Event::PeersChanged)?;
             }
+            ledger.wake();
         }
         if let Some(sweep) = &mut self.sweep {
             for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {

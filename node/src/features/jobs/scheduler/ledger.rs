@@ -35,10 +35,11 @@ pub(crate) struct Ledger<'a> {
     pub(super) sealer: &'a Sealer,
     pub(super) stats: &'a mut JobStats,
     pub(super) effects: &'a mut Effects,
-    /// The changes, debts and possible twins that the parts have not seen yet.
+    /// The changes, debts, possible twins and [orphans](Kept::is_orphan) that the parts have not seen yet.
     pub(super) changes: VecDeque<Change>,
     pub(super) debts: Vec<(Holder, Debt)>,
     pub(super) twin_sources: Vec<(JobId, Holder)>,
+    pub(super) orphans: Vec<JobId>,
 }
 
 /// A job before and after a change. A new job has no `old` row, and a forgotten one no `new` row.
@@ -165,6 +166,7 @@ impl Ledger<'_> {
         self.tables.summary.lacks_copies |= kept.lacks_copy;
         self.twin_sources
             .extend(kept.twin_source.map(|source| (id, source)));
+        self.orphans.extend(kept.is_orphan.then_some(id));
         for (holder, needs_content) in &kept.tell {
             self.owe(holder, id, *needs_content)?;
         }

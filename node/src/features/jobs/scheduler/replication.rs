@@ -107,6 +107,12 @@ impl Replicator {
         }
     }
 
+    /// Begins to hear from all peers, because a replaced store may have handed its jobs to any of them.
+    pub(super) fn look_for_heirs(&mut self, now: Instant) {
+        self.catching_up.rejoin(now);
+        self.ask_for_round_trips();
+    }
+
     /// Whether this node has just come back or found a holder replaced, and has yet to hear from a peer. It
     /// must not take jobs over before that, because their owner may have handed them to any node meanwhile.
     pub(super) fn is_rejoining(&self, ledger: &Ledger<'_>) -> bool {
@@ -146,13 +152,11 @@ impl Replicator {
         match (message, &mut link.outbox) {
             (Replication::Hello(greeting), _) => {
                 link.receive_greeting(ledger, node, greeting);
-                // The peer's former store may have handed its jobs to any node, unknown to this one.
                 let mut holders = ledger.tables.summary.holders.keys();
                 if holders.any(|holder| {
                     holder.node == *node && ledger.presence(holder) == Presence::Replaced
                 }) {
-                    self.catching_up.rejoin(ledger.moment.now);
-                    self.ask_for_round_trips();
+                    self.look_for_heirs(ledger.moment.now);
                 }
             }
             (Replication::Knows(commit), _) if !ledger.tables.summary.has_made(commit) => {

@@ -1,3 +1,6 @@
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
 use super::*;
 use crate::features::jobs::protocol::Greeting;
 
@@ -373,4 +376,37 @@ fn a_deletion_on_a_holder_that_has_missed_a_hand_over_reaches_the_new_owner() {
     cluster.change(1, id, JobAction::Delete);
     cluster.link([1, 2]);
     assert_eq!([1, 2].map(|node| cluster.state(node, id)), [None, None]);
+}
+
+#[test]
+fn the_heir_of_a_copy_hears_from_the_heir_of_the_owner_before_it_takes_over() {
+    for seed in 0..50 {
+        let mut cluster = Cluster::unlinked(6);
+        cluster.link([0, 1]);
+        cluster.submit(job());
+        cluster.isolate(0);
+        for side in [[0, 2, 3], [1, 4, 5]] {
+            let holder = side[0];
+            cluster.link(side);
+            hand_over(&mut cluster, [holder]);
+            cluster.suspend(holder);
+            cluster.nodes[holder] = Cluster::unlinked(2).nodes.remove(holder);
+            cluster.link(side);
+        }
+        cluster.pass(HOLD / 2);
+
+        for (from, to) in (0..36).map(|pair| (pair / 6, pair % 6)) {
+            cluster.connect(from, to);
+        }
+        let mut random = StdRng::seed_from_u64(seed);
+        for _ in 0..100 {
+            let node = random.random_range(0..6);
+            let effects = cluster.step(node);
+            cluster.deliver(node, effects.before_commit);
+            cluster.deliver(node, effects.after_commit);
+        }
+        cluster.run();
+        let takeovers = cluster.nodes.iter().map(|node| node.stats.taken_over);
+        assert_eq!(takeovers.sum::<u64>(), 0, "with seed {seed}");
+    }
 }
