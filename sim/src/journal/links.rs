@@ -27,9 +27,9 @@ pub struct LinkTraffic {
     pub end: LinkEnd,
     /// The frames between the present incarnations of the two nodes.
     pub in_run: Carried,
-    /// The messages from the other node that are missing here, since this node started.
+    /// The messages from the other node that are missing here. The count begins anew after that node has left.
     pub missing: u64,
-    /// The messages to the other node that this node has dropped since it started.
+    /// The messages to the other node that this node has dropped.
     pub dropped: u64,
 }
 

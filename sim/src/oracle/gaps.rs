@@ -28,8 +28,10 @@ pub struct Gaps {
     messages: BTreeMap<(SessionNumber, u64), Message>,
     /// The gaps reported so far, by the reporting host, the sending one and the receiving one.
     reported: BTreeMap<(usize, usize, usize), ReportedGaps>,
-    /// The messages from another host that a host counts as missing, since it started.
+    /// The messages from another host that a host counts as missing.
     counted: BTreeMap<(usize, usize), u64>,
+    /// The hosts whose last node has left in order.
+    left: BTreeSet<usize>,
 }
 
 #[derive(Debug)]
@@ -45,6 +47,8 @@ struct Message {
 #[derive(Debug, Default, Clone, Copy)]
 struct ReportedGaps {
     frames: u64,
+    /// Those of them that concern a node that has left. Its peers may have dropped their counts.
+    former_frames: u64,
     /// The step at which a gap of unknown size was last reported.
     unknown: Option<u64>,
 }
@@ -56,7 +60,14 @@ impl Oracle for Gaps {
                 self.reported.retain(|(on, ..), _| on != host);
                 self.up.retain(|(on, _), _| on != host);
                 self.counted.retain(|(on, _), _| on != host);
+                if self.left.remove(host) {
+                    let reports = self.reported.iter_mut();
+                    for (_, reported) in reports.filter(|((_, from, _), _)| from == host) {
+                        reported.former_frames = reported.frames;
+                    }
+                }
             }
+            TraceEvent::Leaving { host } => _ = self.left.insert(*host),
             TraceEvent::Subscribed {
                 session, member, ..
             } => {
@@ -123,7 +134,7 @@ impl Oracle for Gaps {
             let reported = reported.copied().unwrap_or_default();
             let runs = truth.hosts[*host].running.is_some();
             if runs
-                && (reported.frames > *counted
+                && (reported.frames - reported.former_frames > *counted
                     || reported.unknown.is_none() && reported.frames < *counted)
             {
                 return Err(format!(

@@ -8,7 +8,8 @@ use crate::LinkNumber;
 
 /// The state of one peer: its link, the frames that wait for it, and the frames that were lost.
 ///
-/// The numbers are read one after another, so they may not match exactly.
+/// The numbers are read one after another, so they may not match exactly. The counts begin anew if a peer has
+/// left the cluster for more than a few seconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkInfo {
@@ -24,10 +25,9 @@ pub struct LinkInfo {
     pub queued_frames: u64,
     /// The size of those frames in bytes, with their lengths.
     pub queued_bytes: usize,
-    /// The number of frames to the peer that this node dropped, for any reason, since the
-    /// transport started.
+    /// The number of frames to the peer that this node dropped, for any reason.
     pub dropped_frames: u64,
-    /// The number of frames from the peer that were lost on the way since the transport started.
+    /// The number of frames from the peer that were lost on the way.
     pub lost_frames: u64,
     /// The number of frames that the peer dropped instead of sending them here, as it reports. They
     /// are part of its `dropped_frames`.
@@ -35,8 +35,8 @@ pub struct LinkInfo {
     /// The number of frames to the peer that were lost on the way, as it reports:
     /// its `lost_frames`.
     pub lost_frames_there: u64,
-    /// How often an unknown number of frames from the peer may have been missing since the
-    /// transport started. Each time the peer died or seemed to, or it took this node for dead.
+    /// How often an unknown number of frames from the peer may have been missing. Each time the peer
+    /// died or seemed to, or it took this node for dead.
     pub unknown_gaps: u64,
     /// The frames between the present incarnations of the two nodes.
     pub carried: Carried,
