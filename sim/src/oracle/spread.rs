@@ -31,7 +31,11 @@ impl Spread {
     pub fn new(plan: &Plan) -> Self {
         let hops = if plan.topology.is_whole() { 1.0 } else { 2.0 };
         let round_trip_ms = 2.0 * hops * (plan.network.delay_ms + plan.network.jitter_ms);
-        let bound_ms = ROUND_TRIPS * round_trip_ms + BATCH_MS_PER_NODE * plan.nodes as f64;
+        let round_trips = match plan.network.jitter_ms > plan.network.delay_ms {
+            true => REORDERED_ROUND_TRIPS,
+            false => ROUND_TRIPS,
+        };
+        let bound_ms = round_trips * round_trip_ms + BATCH_MS_PER_NODE * plan.nodes as f64;
         Self {
             bound: Duration::from_secs_f64(bound_ms / 1_000.0),
             ..Self::default()
@@ -112,6 +116,9 @@ impl Oracle for Spread {
 
 /// A change takes half a round trip, and a few more if it must wait for room in QUIC's window.
 const ROUND_TRIPS: f64 = 3.0;
+/// QUIC takes much reordering for loss, which slows messages and changes alike. Its smallest window then
+/// needs this long for the changes of a whole series.
+const REORDERED_ROUND_TRIPS: f64 = 30.0;
 /// The longest time for which changes gather before they leave, with the resolution of timers.
 const BATCH_MS_PER_NODE: f64 = 1.0;
 
