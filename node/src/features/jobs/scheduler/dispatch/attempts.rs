@@ -11,6 +11,7 @@ use crate::features::jobs::id::JobId;
 use crate::features::jobs::protocol::{Order, Outcome, Report, WorkerNumber};
 use crate::features::jobs::record::{Record, shorten};
 use crate::features::jobs::scheduler::ledger::Ledger;
+use crate::features::jobs::status::Status;
 use crate::features::jobs::store::error::Result;
 
 #[derive(Default)]
@@ -176,8 +177,12 @@ impl Attempts {
 
     pub(super) fn settle_passed_on(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         for (node, id, number) in std::mem::take(&mut self.passed_on) {
-            let is_needed = match ledger.tables.row(id)?.map(|row| row.record.status.owner) {
-                Some(owner) => {
+            let is_needed = match ledger.tables.row(id)?.map(|row| row.record.status) {
+                // Only the owner stores a failure, and it may not reach the worker's node yet.
+                Some(status) if status.running_on() == Some(&node) && status.attempt == number => {
+                    true
+                }
+                Some(Status { owner, .. }) => {
                     ledger.peers.is_present(&owner)
                         && ledger.tables.owed(owner.store, id)?.is_some()
                 }

@@ -16,6 +16,11 @@ fn hand_over<const N: usize>(cluster: &mut Cluster, nodes: [usize; N]) -> [u64; 
     })
 }
 
+fn has_settled(cluster: &Cluster) -> bool {
+    let mut sent = cluster.sent.iter();
+    sent.any(|message| matches!(message, JobMessage::Order(Order::Settled(..))))
+}
+
 #[test]
 fn both_holders_can_leave_at_once_and_their_job_does_not_wait_for_the_hold() {
     let mut cluster = Cluster::unlinked(4);
@@ -272,11 +277,31 @@ fn a_restarted_node_waits_for_the_heir_of_a_replaced_owner() {
 fn a_new_node_leaves_the_result_of_an_unknown_job_to_its_heir_for_the_hold() {
     let mut cluster = Cluster::new(1);
     cluster.tell(0, JobMessage::Report(Report::Ended(JobId(7), 1, done())));
-    let is_settled =
-        |message: &JobMessage| matches!(message, JobMessage::Order(Order::Settled(..)));
-    assert!(!cluster.sent.iter().any(is_settled));
+    assert!(!has_settled(&cluster));
     cluster.pass(HOLD);
-    assert!(cluster.sent.iter().any(is_settled));
+    assert!(has_settled(&cluster));
+}
+
+#[test]
+fn a_former_owner_leaves_a_failure_with_its_worker_until_the_heir_has_it() {
+    let report_to = |cluster: &mut Cluster, node, report| {
+        cluster.link([node, 2]);
+        let input = Input::Messages(name(2), vec![JobMessage::Report(report)]);
+        cluster.nodes[node].inputs.push(input);
+        cluster.run();
+    };
+    let mut cluster = Cluster::new(3);
+    let id = cluster.submit(job());
+    report_to(&mut cluster, 0, Report::Joined(1, worker(1)));
+    cluster.isolate(2);
+    hand_over(&mut cluster, [0]);
+
+    let failure = Report::Ended(id, 1, Outcome::Rejected("no".into()));
+    report_to(&mut cluster, 0, failure.clone());
+    assert!(!has_settled(&cluster));
+    report_to(&mut cluster, 1, failure);
+    assert!(has_settled(&cluster));
+    assert_eq!(cluster.state(0, id), Some(JobState::Failed));
 }
 
 #[test]
