@@ -87,7 +87,8 @@ pub fn with_serial_jobs(plan: Plan) -> Plan {
     bursts.push((draw.time(), None));
     for (at, host) in bursts {
         draw.serial = Some(draw.pick(&["a", "b", "c"]).into());
-        draw.serial_burst(at, host);
+        // Byzantine members have no clients.
+        draw.serial_burst(at, host.filter(|host| *host < draw.plan.nodes));
     }
     draw.plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));
     draw.plan
