@@ -373,7 +373,8 @@ impl<'a, K: Knowledge> Draft<'a, K> {
         }
         // An unreachable owner cannot introduce this store to a further holder, which may be its heir.
         let is_stranger = self.is_new || !self.before.status.holders.contains(holder);
-        if is_stranger && holder != from && self.is_unreachable(&status.owner) {
+        let may_have_heir = !status.state.has_ended() && self.is_unreachable(&status.owner);
+        if is_stranger && may_have_heir && holder != from {
             return true;
         }
         // A holder that misses the end would run the job again. A store that has forgotten the job does not
