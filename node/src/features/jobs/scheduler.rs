@@ -183,7 +183,7 @@ impl Parts {
                 }
                 self.replicator.connect(ledger, limits, &node);
                 ledger.peers.set_knows_serial(&node, knows_serial);
-                self.dispatch.connect(ledger, &node);
+                self.dispatch.connect(ledger, &node)?;
                 self.intake.connect(ledger, &node);
             }
             Input::Disconnected { node, has_left } => {

@@ -55,9 +55,9 @@ impl Dispatch {
         self.serial.load(ledger)
     }
 
-    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
+    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) -> Result<()> {
         self.matcher.remove_node(node);
-        self.attempts.connect(ledger, node);
+        self.attempts.connect(ledger, node)
     }
 
     pub(super) fn disconnect(
@@ -77,7 +77,7 @@ impl Dispatch {
         self.matcher.review_permissions(now);
         self.attempts.settle_passed_on(ledger)?;
         let is_gone = |node: &NodeId| ledger.peers.is_gone(node, now);
-        self.attempts.forget_claims(is_gone);
+        self.attempts.postpone_claims(is_gone);
         let lost = self.attempts.on(is_gone);
         self.give_up(ledger, lost)
     }

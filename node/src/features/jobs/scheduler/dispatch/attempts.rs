@@ -17,8 +17,10 @@ use crate::features::jobs::store::error::Result;
 #[derive(Default)]
 pub(super) struct Attempts {
     by_node: BTreeMap<NodeId, BTreeMap<JobId, Attempt>>,
-    /// The claims that are not answered yet.
-    claimed: BTreeSet<(NodeId, JobId)>,
+    /// The claims that are not answered yet, with the numbers of their attempts.
+    claimed: BTreeMap<(NodeId, JobId), u32>,
+    /// The claims that wait for the next channel to their node, up to [`POSTPONED_MAX`].
+    postponed: BTreeMap<(NodeId, JobId), u32>,
     /// The unsettled outcomes of jobs that may have another owner now, up to [`PASSED_ON_MAX`].
     passed_on: Vec<(NodeId, JobId, u32)>,
 }
@@ -61,13 +63,25 @@ impl Attempts {
         }
     }
 
-    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
+    /// Claims the attempts on a node. That includes those which were given up before the node answered:
+    /// it may not know their new owner, so nobody would hear that they go on, and stop them.
+    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) -> Result<()> {
         for (_, attempt) in self.by_node.get_mut(node).into_iter().flatten() {
             attempt.worker = None;
         }
         let is_this_node = |other: &NodeId| other == node;
-        self.forget_claims(is_this_node);
+        self.postpone_claims(is_this_node);
         self.claim_all(ledger, is_this_node);
+        let postponed = self.postponed.extract_if(.., |(to, _), _| is_this_node(to));
+        for ((node, id), number) in postponed.collect::<Vec<_>>() {
+            let row = ledger.tables.row(id)?;
+            let is_left_to_owner =
+                row.is_some_and(|row| !row.is_owned && !row.record.status.state.has_ended());
+            if !is_left_to_owner && self.number(&node, id).is_none() {
+                self.claim(ledger, node, id, number);
+            }
+        }
+        Ok(())
     }
 
     /// Claims the attempts of a worker that has left, because its last offers may still be declined.
@@ -99,7 +113,7 @@ impl Attempts {
 
     fn claim(&mut self, ledger: &mut Ledger<'_>, node: NodeId, id: JobId, number: u32) {
         ledger.send(&node, Order::Claim(id, number));
-        self.claimed.insert((node, id));
+        self.claimed.insert((node, id), number);
     }
 
     /// Ends the claim that a report answers. A declined offer is not an answer: the next offer has the
@@ -114,12 +128,18 @@ impl Attempts {
         }
     }
 
-    pub(super) fn forget_claims(&mut self, cannot_answer: impl Fn(&NodeId) -> bool) {
-        self.claimed.retain(|(node, _)| !cannot_answer(node));
+    pub(super) fn postpone_claims(&mut self, cannot_answer: impl Fn(&NodeId) -> bool) {
+        let claims = self
+            .claimed
+            .extract_if(.., |(node, _), _| cannot_answer(node));
+        self.postponed.extend(claims);
+        while self.postponed.len() > POSTPONED_MAX {
+            self.postponed.pop_first();
+        }
     }
 
     pub(super) fn claimed_nodes(&self) -> BTreeSet<NodeId> {
-        self.claimed.iter().map(|(node, _)| node.clone()).collect()
+        self.claimed.keys().map(|(node, _)| node.clone()).collect()
     }
 
     /// Returns the attempts on the wanted nodes, with their numbers.
@@ -199,3 +219,4 @@ impl Attempts {
 }
 
 const PASSED_ON_MAX: usize = 4_096;
+const POSTPONED_MAX: usize = 4_096;

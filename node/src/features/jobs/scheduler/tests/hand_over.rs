@@ -435,3 +435,39 @@ fn the_heir_of_a_copy_hears_from_the_heir_of_the_owner_before_it_takes_over() {
         assert_eq!(takeovers.sum::<u64>(), 0, "with seed {seed}");
     }
 }
+
+#[test]
+fn an_heir_stops_a_deleted_job_on_a_node_that_it_has_never_reached() {
+    for outage in [Duration::from_secs(1), 2 * HOLD] {
+        let mut cluster = Cluster::new(3);
+        let id = cluster.submit(job());
+        let from_worker = |report| Input::Messages(name(2), vec![JobMessage::Report(report)]);
+        let joined = from_worker(Report::Joined(1, worker(1)));
+        cluster.nodes[0].inputs.push(joined);
+        cluster.run();
+        cluster.isolate(2);
+        hand_over(&mut cluster, [0]);
+        cluster.suspend(0);
+        cluster.pass(outage);
+        cluster.change(1, id, JobAction::Delete);
+
+        // The worker's node reports to an heir only after its claim.
+        cluster.sent.clear();
+        cluster.link([1, 2]);
+        let has_ordered = |cluster: &Cluster, is_wanted: fn(&Order) -> bool| {
+            let mut sent = cluster.sent.iter();
+            sent.any(|message| matches!(message, JobMessage::Order(order) if is_wanted(order)))
+        };
+        assert!(has_ordered(&cluster, |order| matches!(
+            order,
+            Order::Claim(_, 1)
+        )));
+        let running = from_worker(Report::Running(id, 1, None));
+        cluster.nodes[1].inputs.push(running);
+        cluster.run();
+        assert!(has_ordered(&cluster, |order| matches!(
+            order,
+            Order::Stop(..)
+        )));
+    }
+}
