@@ -9,7 +9,7 @@ mod inquirer;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quinn::Connection;
+use quinn::{Connection, ConnectionError};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
@@ -180,6 +180,8 @@ async fn exchange_hellos(
                     &code,
                 ));
             }
+            // The mesh has chosen another connection.
+            None if connection.close_reason() == Some(ConnectionError::LocallyClosed) => {}
             None => {
                 // TLS refuses a client's certificate only after the client has finished its part.
                 let refusal = connection

@@ -9,7 +9,8 @@
 //! number that it has received. If a follower dials although the arbiter holds a link, that
 //! number shows the reason. If the follower knows the number of that link, it has lost the link,
 //! and the new connection replaces it. Otherwise the two dials have crossed, and the arbiter
-//! refuses the new connection.
+//! refuses the new connection. A dial that is still unanswered wins only one such crossing, because
+//! it may lead to an incarnation that has crashed since.
 //!
 //! Each node has one slot per pair, which holds at most one connection. This module uses no I/O
 //! or clock. The caller closes the connections that it gets back as replaced, and reports those
@@ -38,6 +39,7 @@ pub(crate) struct Slot<C> {
     /// The peer's incarnation. `None` while the arbiter's own dial is unanswered.
     pub(crate) incarnation: Option<Incarnation>,
     pub(crate) up: bool,
+    has_won_crossing: bool,
 }
 
 impl<C: Copy + Eq> Pair<C> {
@@ -92,14 +94,16 @@ impl<C: Copy + Eq> Pair<C> {
         if self.arbiter.is_none() {
             return self.follow(hello, connection);
         }
-        if let Some(slot) = &self.slot {
+        if let Some(slot) = &mut self.slot {
             // While this node's own dial is unanswered, the incarnation behind it is unknown. It
             // counts as the one that has just dialled.
             let held = slot.incarnation.unwrap_or(hello.incarnation);
             if hello.incarnation < held {
                 return Err(CloseCode::Stale);
             }
-            if hello.incarnation == held && hello.number < self.latest {
+            let may_win = slot.incarnation.is_some() || !slot.has_won_crossing;
+            if may_win && hello.incarnation == held && hello.number < self.latest {
+                slot.has_won_crossing = true;
                 return Err(CloseCode::Duplicate);
             }
         }
@@ -169,6 +173,7 @@ impl<C: Copy + Eq> Pair<C> {
             connection,
             incarnation,
             up: false,
+            has_won_crossing: false,
         };
         Some(self.slot.replace(slot)?.connection)
     }

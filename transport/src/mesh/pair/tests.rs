@@ -194,10 +194,23 @@ fn hello(incarnation: u64, number: LinkNumber) -> Hello {
 fn the_dial_of_the_arbiter_survives_a_crossing() {
     let mut arbiter = Pair::new(Some(1.into()));
     let offered = arbiter.offer("own").unwrap();
-    let crossed = arbiter.answer(&hello(1, LinkNumber::default()), "crossed");
-    assert_eq!(crossed.unwrap_err(), CloseCode::Duplicate);
+    arbiter.answered(&hello(1, offered), "own").unwrap();
+    for connection in ["crossed", "crossed too"] {
+        let crossed = arbiter.answer(&hello(1, LinkNumber::default()), connection);
+        assert_eq!(crossed.unwrap_err(), CloseCode::Duplicate);
+    }
     let lost_it = arbiter.answer(&hello(1, offered), "again");
     assert_eq!(lost_it.unwrap(), Some("own"));
+}
+
+#[test]
+fn an_unanswered_dial_survives_only_one_crossing() {
+    let mut arbiter = Pair::new(Some(1.into()));
+    arbiter.offer("own").unwrap();
+    let unaware = hello(1, LinkNumber::default());
+    let crossed = arbiter.answer(&unaware, "crossed");
+    assert_eq!(crossed.unwrap_err(), CloseCode::Duplicate);
+    assert_eq!(arbiter.answer(&unaware, "again").unwrap(), Some("own"));
 }
 
 #[test]
