@@ -331,7 +331,7 @@ impl Arbiter {
         let names = match reply {
             Some(reply) => {
                 self.learn_number(reply.last_number);
-                self.polls.record_reply(node, reply)
+                self.polls.record_reply(node, reply, &self.lines)
             }
             None => self.polls.record_loss(node, self.now),
         };

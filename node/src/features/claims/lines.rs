@@ -72,6 +72,10 @@ impl Lines {
         })
     }
 
+    pub(super) fn has_ticket_from(&self, name: &Name, run: &Run) -> bool {
+        self.of(name).iter().any(|entry| entry.is_from(run))
+    }
+
     /// Returns the peers, live or not, that have tickets for a name.
     pub(super) fn runs_except(&self, name: &Name, asker: &Run) -> Vec<Run> {
         let others = self.of(name).iter().filter(|entry| !entry.is_from(asker));

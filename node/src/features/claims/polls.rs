@@ -10,6 +10,7 @@ use tidings_identity::{Incarnation, NodeId, NodeRun};
 use tidings_membership::MemberId;
 use tokio::time::Instant;
 
+use super::lines::Lines;
 use super::ticket::{Name, Terms, Ticket};
 use super::wire::{ClaimReply, QUERY_BYTES_MAX, Run, Verdict};
 use crate::core::questions::node_questions::ASK_AGAIN;
@@ -195,7 +196,12 @@ impl Polls {
     }
 
     /// Records an answer. Returns the names to review.
-    pub(super) fn record_reply(&mut self, node: &NodeId, reply: ClaimReply) -> Vec<Name> {
+    pub(super) fn record_reply(
+        &mut self,
+        node: &NodeId,
+        reply: ClaimReply,
+        lines: &Lines,
+    ) -> Vec<Name> {
         let Some(peer) = self.peers.get_mut(node) else {
             return Vec::new();
         };
@@ -212,7 +218,7 @@ impl Polls {
         let uptime = Duration::from_millis(reply.uptime_ms);
         let verdicts = numbers.into_iter().zip(reply.verdicts);
         verdicts
-            .filter_map(|(number, verdict)| self.count(number, node, uptime, verdict))
+            .filter_map(|(number, verdict)| self.count(number, node, uptime, verdict, lines))
             .collect()
     }
 
@@ -223,12 +229,15 @@ impl Polls {
         node: &NodeId,
         uptime: Duration,
         verdict: Verdict,
+        lines: &Lines,
     ) -> Option<Name> {
         let poll = self.open.get_mut(&number)?;
-        let is_heard = |(rival, incarnation): &Run| {
+        // A skipped peer speaks only through its tickets, which may not have arrived yet.
+        let is_shown =
+            |run: &Run| !poll.terms.needs_quorum() && lines.has_ticket_from(&poll.name, run);
+        let is_heard = |run @ (rival, incarnation): &Run| {
             self.peers.get(rival).is_some_and(|peer| {
-                peer.run.incarnation == *incarnation
-                    && !(peer.is_skipped && poll.terms.needs_quorum())
+                peer.run.incarnation == *incarnation && (!peer.is_skipped || is_shown(run))
             })
         };
         match verdict {

@@ -1,4 +1,4 @@
-//! Random walks of five arbiters, whose changes, questions and answers are delayed at will.
+//! Five arbiters, whose changes, questions and answers are delayed at will.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -242,4 +242,39 @@ fn majority_has_one_holder_whichever_links_and_nodes_fail() {
         (0..10).any(|seed| walk_with_faults(seed, 1).is_none()),
         "the faults are too mild to need a majority"
     );
+}
+
+#[test]
+fn a_peer_without_a_link_is_passed_only_once_its_ticket_has_arrived() {
+    let mut now = Instant::now();
+    let [mut asker, mut witness, mut unlinked] = [0, 1, 2].map(|index| Host::start(index, 1, now));
+    asker.arbiter.peer_up(witness.run.clone());
+    asker.arbiter.peer_up(unlinked.run.clone());
+    witness.arbiter.peer_up(asker.run.clone());
+    witness.arbiter.peer_up(unlinked.run.clone());
+    for _ in 0..2 {
+        now += Duration::from_secs(10);
+        asker.arbiter.advance(now, Duration::ZERO);
+        asker.arbiter.receive(&unlinked.run.node, None);
+    }
+    let [_, later] = [(&mut asker, 0), (&mut unlinked, 1)].map(|(host, byte)| {
+        let key = (1, MemberId::from_bytes([byte; 16]));
+        let options = ClaimOptions::default();
+        let ticket = host.arbiter.enter(key, &name(), None, &options).unwrap();
+        witness.arbiter.add_ticket(name(), ticket.clone());
+        ticket
+    });
+    let mut is_granted_after_a_poll = |asker: &mut Host| {
+        asker.arbiter.review_due(usize::MAX);
+        let mut questions = asker.arbiter.polls.questions(now).into_iter();
+        let (_, tickets) = questions.find(|(run, _)| *run == witness.run).unwrap();
+        let reply = witness.arbiter.answer(&asker.key(), &tickets);
+        asker.arbiter.receive(&witness.run.node, Some(reply));
+        asker.arbiter.review_due(usize::MAX);
+        matches!(asker.arbiter.effects[..], [Effect::Grant(..)])
+    };
+
+    assert!(!is_granted_after_a_poll(&mut asker));
+    asker.arbiter.add_ticket(name(), later);
+    assert!(is_granted_after_a_poll(&mut asker));
 }
