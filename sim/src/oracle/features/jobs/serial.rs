@@ -122,7 +122,13 @@ impl Serial {
                 .range(submission.start..submission.end + REPORT_DELAY)
                 .next()
                 .is_some();
+        // An absent holder brings a job back if the stores that knew of its end are lost.
+        let may_be_forgotten = |run: &Run| {
+            faults.has_lost_store(run.began, truth)
+                && faults.may_hide(run.began..run.ended.unwrap_or(truth.at))
+        };
         job.is_retry_requested
+            || job.runs.iter().any(may_be_forgotten)
             || may_miss_peer && self.partitions_in(submission.clone()).next().is_some()
             || self.may_lose_key(job, submission.start, faults, truth)
     }
