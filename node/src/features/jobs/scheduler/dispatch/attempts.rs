@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidings_identity::NodeId;
 
 use crate::features::jobs::id::JobId;
+use crate::features::jobs::placement::Presence;
 use crate::features::jobs::protocol::{Order, Outcome, Report, WorkerNumber};
 use crate::features::jobs::record::{Record, shorten};
 use crate::features::jobs::scheduler::ledger::Ledger;
@@ -202,8 +203,10 @@ impl Attempts {
                 Some(status) if status.running_on() == Some(&node) && status.attempt == number => {
                     true
                 }
+                // An owner that returns may reach the worker's node before this one.
                 Some(Status { owner, .. }) => {
-                    ledger.peers.is_present(&owner)
+                    let presence = ledger.peers.presence(&owner, ledger.moment.now);
+                    !matches!(presence, Presence::Gone | Presence::Replaced)
                         && ledger.tables.owed(owner.store, id)?.is_some()
                 }
                 // This node may have replaced the job's former owner, whose heir has yet to claim it.

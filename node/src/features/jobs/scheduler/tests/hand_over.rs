@@ -283,6 +283,20 @@ fn a_new_node_leaves_the_result_of_an_unknown_job_to_its_heir_for_the_hold() {
 }
 
 #[test]
+fn a_holder_leaves_a_result_with_its_worker_while_the_owner_may_return() {
+    let mut cluster = Cluster::new(2);
+    let id = cluster.submit(job());
+    cluster.isolate(0);
+
+    cluster.tell(1, JobMessage::Report(Report::Ended(id, 1, done())));
+    cluster.pass(HOLD / 2);
+    assert_eq!(cluster.state(1, id), Some(JobState::Done));
+    assert!(!has_settled(&cluster));
+    cluster.pass(HOLD);
+    assert!(has_settled(&cluster));
+}
+
+#[test]
 fn a_former_owner_leaves_a_failure_with_its_worker_until_the_heir_has_it() {
     let report_to = |cluster: &mut Cluster, node, report| {
         cluster.link([node, 2]);
