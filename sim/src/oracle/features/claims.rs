@@ -280,7 +280,13 @@ impl Claims {
                 rivals.any(may_block).then_some("claim refused as taken")
             }
             "too_few_nodes" if claim.plan.min_nodes > 1 => {
-                let since = now.saturating_sub(CATCHING_UP);
+                // A frozen claimant learns of a loss only when it wakes up.
+                let last_check = if claim.has_stopped {
+                    claim.renewed
+                } else {
+                    now
+                };
+                let since = last_check.saturating_sub(CATCHING_UP);
                 let answering = truth
                     .running()
                     .filter(|run| self.contacts.were_connected(claim.run, *run, since..now));
