@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidings_bounds::{Count, Time};
+use tidings_bounds::Time;
 use tidings_membership::{MemberId, Pattern, Topic};
 use tokio::time::{Instant, timeout_at};
 
@@ -14,7 +14,7 @@ use super::inbox::Inbox;
 use super::{Session, SessionState};
 use crate::core::broker::receipt::Receipt;
 use crate::core::mailbox::delivery::{Delivery, RecvError};
-use crate::core::mailbox::{Mailbox, MailboxConfig, Overflow, Subscriber};
+use crate::core::mailbox::{Mailbox, MailboxConfig, Subscriber};
 use crate::core::message::Message;
 use crate::core::message::acknowledger::Acknowledger;
 use crate::core::message::headers::Headers;
@@ -156,7 +156,7 @@ impl Session {
             // At the end of `limit`, nobody is known to listen.
             let _ = timeout_at(until, known).await;
         }
-        let mut reply_inbox = self.open_reply_inbox(Count::of::<1>());
+        let mut reply_inbox = self.open_reply_inbox();
         let request = Message {
             reply_to: Some(reply_inbox.topic.clone()),
             ..message
@@ -186,7 +186,7 @@ impl Session {
         limit: Time<1, 600_000>,
     ) -> Result<Gathered, BroadcastError> {
         let until = Instant::now() + limit.get();
-        let mut reply_inbox = self.open_reply_inbox(Count::of::<65_536>());
+        let mut reply_inbox = self.open_reply_inbox();
         let options = AssuredOptions {
             timeout: limit,
             wait_for: WaitFor::Acknowledged,
@@ -270,8 +270,7 @@ impl Session {
         Ok(receipt)
     }
 
-    /// Makes an inbox that holds up to `answers_max` answers.
-    fn open_reply_inbox(&self, answers_max: Count<1, 100_000_000>) -> ReplyInbox<'_> {
+    fn open_reply_inbox(&self) -> ReplyInbox<'_> {
         let state = &*self.state;
         let node = &*state.node;
         let number = state.reply_inboxes.fetch_add(1, Relaxed);
@@ -282,12 +281,7 @@ impl Session {
             .map_or(PREFIX, |user| user.inbox_prefix());
         let topic = format!("{prefix}{client}.{number}");
         let topic = Topic::parse(&topic).expect("ids and numbers are tokens");
-        let config = MailboxConfig {
-            messages_max: answers_max,
-            overflow: Overflow::DropNewest,
-            ..MailboxConfig::default()
-        };
-        let mailbox = Arc::new(Mailbox::new(config, &node.budget));
+        let mailbox = Arc::new(Mailbox::new(MailboxConfig::default(), &node.budget));
         let member = node.next_member();
         let subscriber = Subscriber {
             member,

@@ -39,6 +39,25 @@ async fn a_request_is_answered_from_another_node_and_its_inbox_is_not_a_member()
 }
 
 #[tokio::test]
+async fn further_answers_to_a_request_do_not_count_as_a_full_mailbox() {
+    let cluster = cluster(1).await;
+    let node = &cluster.nodes()[0];
+    let (session, _inbox) = open_session(node);
+    let answer_twice = async |request: Message| {
+        for text in ["first", "second"] {
+            session.broadcast(Message::new(request.reply_to.clone().unwrap(), text))?;
+        }
+        Ok::<_, RequestError>(true)
+    };
+    let answered = session.request_through(message("sum", ""), DEADLINE, answer_twice);
+    assert_eq!(answered.await.unwrap().payload, "first");
+    let stats = node.stats();
+    assert_eq!(stats.dropped_mailbox_full, 0);
+    assert_eq!(stats.dropped_session_ended, 1);
+    cluster.leave().await;
+}
+
+#[tokio::test]
 async fn a_request_can_be_passed_on_and_answered_from_a_third_node() {
     let cluster = cluster(3).await;
     let nodes = cluster.nodes();
