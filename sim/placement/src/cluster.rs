@@ -47,6 +47,10 @@ pub(crate) enum Action {
     },
     Review(usize),
     HandOver(usize),
+    Give {
+        from: usize,
+        to: usize,
+    },
     // Recoveries, which may never happen.
     Start(usize),
     Heal,
@@ -161,7 +165,11 @@ impl Cluster {
                 }
             }
             actions.extend(node.is_review_due.then_some(Action::Review(on)));
-            actions.extend((node.is_leaving && has_round_trips).then_some(Action::HandOver(on)));
+            if node.is_leaving && has_round_trips {
+                let heirs = (0..self.nodes.len()).filter(|to| node.heir_on(*to).is_some());
+                actions.extend(heirs.map(|to| Action::Give { from: on, to }));
+                actions.push(Action::HandOver(on));
+            }
         }
     }
 
@@ -217,6 +225,12 @@ impl Cluster {
             }
             Action::Review(on) => self.nodes[on].review(),
             Action::HandOver(on) => self.hand_over(on),
+            Action::Give { from, to } => {
+                let heir = self.nodes[from]
+                    .heir_on(to)
+                    .expect("the action has an heir");
+                self.nodes[from].apply(Event::GiveTo(heir));
+            }
             Action::Start(on) => self.is_down[on] = false,
             Action::Heal => self.side = 0,
             Action::Free(on) => self.nodes[on].free(),

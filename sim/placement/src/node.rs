@@ -202,6 +202,14 @@ impl Node {
         goals.find(|goal| stores.misses(*goal, &placement))
     }
 
+    /// Returns a holder on this peer that may become the owner. A schedule can go to any staying one.
+    pub(crate) fn heir_on(&self, node: usize) -> Option<&'static Holder> {
+        let peer = &self.peers[node];
+        let heir = holder(peer.store.filter(|_| peer.presence == Presence::Staying)?);
+        let is_due = self.missed_goal() == Some(Goal::NewOwner);
+        (is_due && self.status()?.holders.contains(heir)).then_some(heir)
+    }
+
     /// Passes the tombstones on to a staying peer. Returns whether there was anything to do.
     pub(crate) fn entrust(&mut self) -> bool {
         let heir = self

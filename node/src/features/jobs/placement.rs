@@ -62,6 +62,8 @@ pub(crate) enum Event<'a> {
     Withdrawn(&'a Holder),
     /// This node is leaving, and the job misses this goal.
     HandOver(Goal),
+    /// This node is leaving, and this staying holder has to become the owner.
+    GiveTo(&'a Holder),
     /// The copy has not changed for days.
     Stale,
     /// The job has ended and is no longer needed. These holders have not confirmed its end.
@@ -133,6 +135,7 @@ pub(crate) fn reconcile(
         Event::HandOver(Goal::Verified) => {}
         Event::HandOver(Goal::OneCopy | Goal::AllCopies) => _ = draft.add_copy(),
         Event::HandOver(Goal::NewOwner) => draft.give_away(),
+        Event::GiveTo(heir) => draft.pass_to(heir.clone()),
         Event::Purge(unaware) => return Plan::Forget(unaware.to_vec()),
         Event::Purged => return Plan::Forget(draft.others().cloned().collect()),
         Event::Deleted => return Plan::Forget(draft.tombstones_of_deletion()),

@@ -13,9 +13,11 @@ use super::retention::Retention;
 use super::step::BATCH_MAX;
 use crate::features::jobs::placement::Event;
 use crate::features::jobs::placement::goals::{Goal, Placement, Stores};
+use crate::features::jobs::record::Record;
 use crate::features::jobs::stats::JobHandOver;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::search::Sweep;
+use crate::features::jobs::store::summary::Row;
 
 pub(super) struct HandOver {
     goals: &'static [Goal],
@@ -171,7 +173,7 @@ impl HandOver {
         for row in pass.sweep.next(&mut ledger.tables, BATCH_MAX)? {
             if self.stores.misses(pass.goal, &row.record.placement()) {
                 let row = retention.credit_outages(ledger, row)?;
-                ledger.reconcile(row, Event::HandOver(pass.goal))?;
+                self.pursue(ledger, pass.goal, row)?;
             }
         }
         if pass.sweep.is_complete() {
@@ -181,6 +183,31 @@ impl HandOver {
         }
         ledger.wake();
         Ok(())
+    }
+
+    /// Brings a job closer to a goal. The heir of a schedule must hold its unfinished run, which a full holder
+    /// may have refused. Otherwise the next run would overlap it.
+    fn pursue(&self, ledger: &mut Ledger<'_>, goal: Goal, row: Row) -> Result<()> {
+        let Record { id, status, .. } = &row.record;
+        let run = match goal == Goal::NewOwner && id.is_schedule() {
+            true => ledger.tables.last_run(*id)?,
+            false => None,
+        };
+        let heir = run
+            .iter()
+            .filter(|run| !run.record.status.state.has_ended())
+            .flat_map(|run| &run.record.status.holders)
+            .filter_map(|holder| {
+                let has_room = *self.stores.staying.get(&holder.store)?;
+                Some((status.holders.contains(holder), has_room, holder))
+            })
+            .max();
+        let event = match heir {
+            Some((true, _, heir)) => Event::GiveTo(heir),
+            Some((false, true, heir)) => Event::Share(heir),
+            _ => Event::HandOver(goal),
+        };
+        ledger.reconcile(row, event)
     }
 
     /// Writes the progress into the statistics and the effects.

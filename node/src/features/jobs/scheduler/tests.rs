@@ -156,6 +156,17 @@ impl Cluster {
         self.isolate(node);
     }
 
+    /// Gives a node a new scheduler without links.
+    fn restart(&mut self, number: usize) {
+        self.links.remove(&(number, number));
+        self.suspend(number);
+        let node = &mut self.nodes[number];
+        node.scheduler = Scheduler::new(&node.store, JobsConfig::default(), HOLD, self.now);
+        node.inputs.clear();
+        node.phase = Phase::Staying;
+        node.is_suspended = false;
+    }
+
     fn isolate(&mut self, node: usize) {
         for (from, to) in self
             .links

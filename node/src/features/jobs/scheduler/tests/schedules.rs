@@ -235,6 +235,37 @@ fn a_new_holder_of_a_schedule_gets_its_last_run() {
 }
 
 #[test]
+fn a_schedule_is_not_handed_to_a_holder_that_had_no_room_for_its_run() {
+    let mut cluster = Cluster::unlinked(4);
+    // A restart of its first owner leaves the schedule with three holders.
+    cluster.link([1, 2]);
+    cluster.receipt(1, hourly(""), Some(SCHEDULE));
+    cluster.link(1..4);
+    cluster.nodes[1].phase = Phase::HandingOver;
+    cluster.run();
+    cluster.restart(1);
+    cluster.link(0..4);
+    cluster.add_worker(3, 1);
+
+    for node in &mut cluster.nodes[1..3] {
+        node.scheduler.config.count_max = tidings_bounds::Count::of::<1>();
+    }
+    cluster.pass(HOUR + MINUTE);
+    assert_eq!(cluster.offers.len(), 1);
+    for node in &mut cluster.nodes[1..3] {
+        node.scheduler.config = JobsConfig::default();
+    }
+    cluster.nodes[3].phase = Phase::HandingOver;
+    cluster.run();
+    assert!(cluster.step(3).is_handed_over);
+
+    (0..3).for_each(|node| cluster.add_worker(node, 1));
+    cluster.pass(HOUR);
+    assert_eq!(cluster.offers.len(), 1);
+    assert_eq!(cluster.nodes[0].stats.runs_skipped, 1);
+}
+
+#[test]
 fn a_paused_schedule_outlasts_retention_and_eviction() {
     let mut cluster = Cluster::new(2);
     cluster.nodes[0].scheduler.config.count_max = 1_usize.try_into().unwrap();
