@@ -109,14 +109,14 @@ impl Replicator {
 
     /// Begins to hear from all peers, because a replaced store may have handed its jobs to any of them.
     pub(super) fn look_for_heirs(&mut self, now: Instant) {
-        self.catching_up.rejoin(now);
+        self.catching_up.seek_heirs(now);
         self.ask_for_round_trips();
     }
 
     /// Whether this node has just come back or found a holder replaced, and has yet to hear from a peer. It
     /// must not take jobs over before that, because their owner may have handed them to any node meanwhile.
     pub(super) fn is_rejoining(&self, ledger: &Ledger<'_>) -> bool {
-        self.catching_up.has_just_rejoined(ledger.moment.now)
+        self.catching_up.seeks_heirs(ledger.moment.now)
             && (ledger.moment.awaits_links
                 || self.links.is_empty()
                 || self

@@ -16,8 +16,10 @@ use crate::features::jobs::scheduler::peers::GREETING_WAIT;
 pub(super) struct CatchingUp {
     awaited: BTreeSet<NodeId>,
     began: Instant,
-    /// When this node last started, found a peer after it had been alone, or found a holder replaced.
+    /// When this node last started, woke up, or found a peer after it had been alone.
     rejoined: Instant,
+    /// When it last rejoined, or found a holder replaced.
+    sought_heirs: Instant,
 }
 
 /// The questions and answers by which two nodes learn that they have each other's changes. Only one
@@ -35,15 +37,21 @@ impl CatchingUp {
             awaited: BTreeSet::new(),
             began: now,
             rejoined: now,
+            sought_heirs: now,
         }
     }
 
     pub(super) fn rejoin(&mut self, now: Instant) {
         self.rejoined = now;
+        self.seek_heirs(now);
     }
 
-    pub(super) fn has_just_rejoined(&self, now: Instant) -> bool {
-        now < self.rejoined + GREETING_WAIT
+    pub(super) fn seek_heirs(&mut self, now: Instant) {
+        self.sought_heirs = now;
+    }
+
+    pub(super) fn seeks_heirs(&self, now: Instant) -> bool {
+        now < self.sought_heirs + GREETING_WAIT
     }
 
     pub(super) fn wait_for(&mut self, node: &NodeId, now: Instant) {
@@ -59,7 +67,7 @@ impl CatchingUp {
         now: Instant,
         has_answered: impl Fn(&NodeId) -> Option<bool>,
     ) -> bool {
-        let may_appear = self.has_just_rejoined(now);
+        let may_appear = now < self.rejoined + GREETING_WAIT;
         let is_overdue = now >= self.began + WAIT_MAX;
         self.awaited
             .retain(|node| !is_overdue && has_answered(node).map_or(may_appear, |has| !has));

@@ -274,6 +274,27 @@ fn a_restarted_node_waits_for_the_heir_of_a_replaced_owner() {
 }
 
 #[test]
+fn a_replaced_store_does_not_prolong_the_wait_for_an_absent_holder() {
+    let mut cluster = Cluster::unlinked(4);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.link([0, 2]);
+    cluster.receipt(2, job(), None);
+    cluster.suspend(1);
+    cluster.restart(0);
+    cluster.link([0, 2, 3]);
+    cluster.add_worker(0, 1);
+    cluster.pass(Duration::from_secs(4));
+
+    cluster.nodes[2].store = Store::open(None, &name(2)).unwrap();
+    cluster.restart(2);
+    cluster.link([0, 2, 3]);
+    assert!(cluster.offers.is_empty());
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(cluster.state(0, id), Some(JobState::Running));
+}
+
+#[test]
 fn a_new_node_leaves_the_result_of_an_unknown_job_to_its_heir_for_the_hold() {
     let mut cluster = Cluster::new(1);
     cluster.tell(0, JobMessage::Report(Report::Ended(JobId(7), 1, done())));
