@@ -288,7 +288,10 @@ impl Node {
 
     fn store_copy(&mut self, from: StoreId, theirs: &Status, has_content: bool) -> Message {
         let tombstones = &mut self.disk.tombstones;
-        if tombstones.has(self.disk.store) || tombstones.has(from) {
+        let mut holders = theirs.holders.iter();
+        let is_deleted =
+            self.disk.is_deletion && holders.any(|holder| tombstones.has(holder.store as StoreId));
+        if is_deleted || tombstones.has(self.disk.store) || tombstones.has(from) {
             tombstones.set(from, true);
             return Message::Stored;
         }

@@ -2,7 +2,7 @@
 
 use crate::features::jobs::info::{JobState, StopReason};
 use crate::features::jobs::protocol::{Copied, JobCopy, Order};
-use crate::features::jobs::record::{Content, Tombstone};
+use crate::features::jobs::record::{Content, Record, Tombstone};
 use crate::features::jobs::scheduler::ledger::Ledger;
 use crate::features::jobs::scheduler::retention::limits::Limits;
 use crate::features::jobs::status::Holder;
@@ -29,7 +29,7 @@ pub(super) fn store_copy(
     {
         return Ok(Copied::NoRoom);
     }
-    if let Some(deletion) = ledger.deletion(id)?.filter(|one| one.covers(&record)) {
+    if let Some(deletion) = find_deletion(ledger, from, &record)? {
         ledger.effects.commits = true;
         ledger.owe_tombstone(from, deletion)?;
     }
@@ -53,6 +53,20 @@ pub(super) fn store_copy(
     }
     ledger.merge(old, from, record, content)?;
     Ok(Copied::Stored)
+}
+
+/// Returns the deletion of a job that this store has kept for itself, or still owes to a third holder.
+/// That holder may have passed the job to the sender.
+fn find_deletion(ledger: &Ledger<'_>, from: &Holder, record: &Record) -> Result<Option<Tombstone>> {
+    let holders = record.status.holders.iter();
+    let others = holders.filter(|holder| ![from, &ledger.me].contains(holder));
+    for holder in others.chain([&ledger.me]) {
+        let tombstone = ledger.tables.tombstones.get(holder.store, record.id)?;
+        if tombstone.is_some_and(|one| one.is_deletion && one.covers(record)) {
+            return Ok(tombstone);
+        }
+    }
+    Ok(None)
 }
 
 /// Forgets a job that another holder has forgotten. A result stays for its time, unless it is deleted.

@@ -120,6 +120,22 @@ fn a_job_that_its_owner_deletes_does_not_come_back_from_the_heir_of_a_holder() {
 }
 
 #[test]
+fn a_job_that_is_deleted_before_a_partition_is_noticed_does_not_come_back_from_an_heir() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.links.remove(&(0, 1));
+    cluster.change(0, id, JobAction::Delete);
+    cluster.links.insert((0, 1));
+    cluster.isolate(0);
+    cluster.link([1, 2]);
+    assert_eq!(hand_over(&mut cluster, [1]), [0]);
+    cluster.suspend(1);
+    cluster.link([0, 2]);
+    assert_eq!([0, 2].map(|node| cluster.state(node, id)), [None; 2]);
+}
+
+#[test]
 fn a_job_that_goes_away_does_not_make_a_hand_over_send_the_others_again() {
     let mut cluster = Cluster::unlinked(3);
     cluster.link([0, 1]);
