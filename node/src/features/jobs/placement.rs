@@ -383,9 +383,11 @@ impl<'a, K: Knowledge> Draft<'a, K> {
         // A holder that misses the end would run the job again. A store that has forgotten the job does not
         // pass the end on, or the holders could bring the job back to each other for ever.
         let is_leaving = !self.is_staying(from);
-        let is_end = status.state.has_ended() && (is_leaving || !self.is_new);
-        // A leaving sender can no longer tell the holders that are unreachable now.
-        let is_out_of_reach = is_leaving && !self.peers.presence(holder).is_connected();
+        let has_ended = status.state.has_ended();
+        let is_end = has_ended && (is_leaving || !self.is_new);
+        // The sender may be gone when the holders that are unreachable now return.
+        let is_out_of_reach =
+            (is_leaving || has_ended) && !self.peers.presence(holder).is_connected();
         self.is_from_copy && holder != from && (is_end || is_out_of_reach)
     }
 

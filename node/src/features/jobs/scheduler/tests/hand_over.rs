@@ -106,6 +106,27 @@ fn the_new_holder_of_an_ended_job_tells_a_holder_that_the_leaving_owner_has_miss
 }
 
 #[test]
+fn an_absent_holder_hears_of_the_end_of_a_job_from_the_store_that_replaced_it() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.suspend(1);
+    cluster.add_worker(0, 1);
+    cluster.answer(0, done());
+    cluster.link([0, 2]);
+    cluster.pass(HOLD);
+    assert_eq!(cluster.state(2, id), Some(JobState::Done));
+    assert_eq!(hand_over(&mut cluster, [0]), [0]);
+    cluster.suspend(0);
+
+    cluster.nodes[2].scheduler.config.count_max = tidings_bounds::Count::of::<1>();
+    cluster.receipt(2, job(), None);
+    assert_eq!(cluster.state(2, id), None);
+    cluster.link([1, 2]);
+    assert_eq!(cluster.state(1, id), None);
+}
+
+#[test]
 fn a_job_that_its_owner_deletes_does_not_come_back_from_the_heir_of_a_holder() {
     let mut cluster = Cluster::unlinked(3);
     cluster.link([0, 1]);
