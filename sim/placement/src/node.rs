@@ -289,9 +289,9 @@ impl Node {
     fn store_copy(&mut self, from: StoreId, theirs: &Status, has_content: bool) -> Message {
         let tombstones = &mut self.disk.tombstones;
         let mut holders = theirs.holders.iter();
-        let is_deleted =
-            self.disk.is_deletion && holders.any(|holder| tombstones.has(holder.store as StoreId));
-        if is_deleted || tombstones.has(self.disk.store) || tombstones.has(from) {
+        let is_heir = (self.disk.is_deletion || !theirs.state.has_ended())
+            && holders.any(|holder| tombstones.has(holder.store as StoreId));
+        if is_heir || tombstones.has(self.disk.store) || tombstones.has(from) {
             tombstones.set(from, true);
             return Message::Stored;
         }

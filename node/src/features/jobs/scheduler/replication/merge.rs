@@ -29,9 +29,9 @@ pub(super) fn store_copy(
     {
         return Ok(Copied::NoRoom);
     }
-    if let Some(deletion) = find_deletion(ledger, from, &record)? {
+    if let Some(tombstone) = find_tombstone(ledger, from, &record)? {
         ledger.effects.commits = true;
-        ledger.owe_tombstone(from, deletion)?;
+        ledger.owe_tombstone(from, tombstone)?;
     }
     let tombstone = ledger.tables.tombstones.get(from.store, id)?;
     if tombstone.is_some_and(|tombstone| tombstone.covers(&record)) {
@@ -55,14 +55,19 @@ pub(super) fn store_copy(
     Ok(Copied::Stored)
 }
 
-/// Returns the deletion of a job that this store has kept for itself, or still owes to a third holder.
-/// That holder may have passed the job to the sender.
-fn find_deletion(ledger: &Ledger<'_>, from: &Holder, record: &Record) -> Result<Option<Tombstone>> {
+/// Returns a tombstone that the sender of a record needs, among those that this store has kept for itself
+/// or still owes to a third holder. That holder may have passed the job to the sender.
+fn find_tombstone(
+    ledger: &Ledger<'_>,
+    from: &Holder,
+    record: &Record,
+) -> Result<Option<Tombstone>> {
+    let has_ended = record.status.state.has_ended();
     let holders = record.status.holders.iter();
     let others = holders.filter(|holder| ![from, &ledger.me].contains(holder));
     for holder in others.chain([&ledger.me]) {
         let tombstone = ledger.tables.tombstones.get(holder.store, record.id)?;
-        if tombstone.is_some_and(|one| one.is_deletion && one.covers(record)) {
+        if tombstone.is_some_and(|one| one.covers(record) && (one.is_deletion || !has_ended)) {
             return Ok(tombstone);
         }
     }

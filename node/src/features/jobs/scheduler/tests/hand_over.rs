@@ -127,6 +127,27 @@ fn an_absent_holder_hears_of_the_end_of_a_job_from_the_store_that_replaced_it() 
 }
 
 #[test]
+fn a_finished_job_that_its_owner_has_evicted_does_not_come_back_from_the_heir_of_a_holder() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.add_worker(0, 1);
+    cluster.isolate(0);
+    cluster.answer(0, done());
+    cluster.link([1, 2]);
+    assert_eq!(hand_over(&mut cluster, [1]), [0]);
+    cluster.suspend(1);
+
+    cluster.nodes[0].scheduler.config.count_max = tidings_bounds::Count::of::<1>();
+    cluster.pass(Duration::from_secs(1));
+    let _receipt = cluster.begin_submission(0, job(), None, false);
+    cluster.run();
+    assert_eq!(cluster.state(0, id), None);
+    cluster.link([0, 2]);
+    assert_eq!([0, 2].map(|node| cluster.state(node, id)), [None; 2]);
+}
+
+#[test]
 fn a_job_that_its_owner_deletes_does_not_come_back_from_the_heir_of_a_holder() {
     let mut cluster = Cluster::unlinked(3);
     cluster.link([0, 1]);
