@@ -41,6 +41,8 @@ pub(crate) struct Exchange {
     pub(crate) states: States,
     pub(crate) guard: Guard,
     long_answers: LongAnswers,
+    /// Whether this node has ever had all states that some peer passes on.
+    pub(crate) has_caught_up: bool,
 }
 
 /// The consequences of a peer's message.
@@ -75,6 +77,7 @@ impl Exchange {
             states: States::new(local_run),
             cluster,
             long_answers: LongAnswers::default(),
+            has_caught_up: false,
         }
     }
 
@@ -121,6 +124,16 @@ impl Exchange {
             false => None,
         };
         let local_run = &self.states.local.run;
+        let is_known = |entry: &DigestEntry| {
+            entry.node == *local_run || self.states.get(&entry.node).is_some()
+        };
+        self.has_caught_up = self.has_caught_up
+            || match message.kind {
+                MessageKind::Syn => message.range.is_all() && message.digest.iter().all(is_known),
+                MessageKind::SynAck => next.is_none(),
+                // It may be a greeting, which has the sender's state alone.
+                MessageKind::Ack => false,
+            };
         let listed = message.digest.iter().find(|entry| entry.node == *local_run);
         Ok(Received {
             confirmed: listed.map_or(0, |entry| entry.version),

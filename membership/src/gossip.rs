@@ -362,7 +362,9 @@ impl Gossip {
             shared.outdated_by.send_replace(Some(later));
         }
         let _readers = std::mem::take(&mut self.awaiting_pull);
-        if observed.changed.is_empty() {
+        let has_caught_up = self.messenger.exchange.has_caught_up;
+        let is_current = self.views.read(|view| view.has_caught_up == has_caught_up);
+        if observed.changed.is_empty() && is_current {
             return;
         }
         self.check_peers_demand();
@@ -377,7 +379,7 @@ impl Gossip {
             self.feed.set_held(self.peers.held(), &remote, links);
         }
         // Replaces only the remote part, because local joins may have happened meanwhile.
-        self.views.set_peers(remote, gone);
+        self.views.set_peers(remote, gone, has_caught_up);
         self.views.adopt(&described);
         // The transport dials in this order, and not all nodes should begin with the same peer.
         observed.met.shuffle(&mut rand::rng());

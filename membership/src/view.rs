@@ -45,6 +45,8 @@ pub struct View {
     pub(crate) remote: Nodes,
     /// Known nodes that are not live, sorted by name.
     pub(crate) gone: Arc<Vec<NodeSummary>>,
+    /// Whether a peer has told this node of the others. A peer may be live before that.
+    pub(crate) has_caught_up: bool,
     /// The messages lost between this node and others.
     pub(crate) gaps: Arc<Gaps>,
     /// Descriptions that outlive the nodes on which they were set.
@@ -126,6 +128,7 @@ impl View {
             local: Arc::new(local),
             remote: Nodes::new(),
             gone: Arc::default(),
+            has_caught_up: false,
             gaps: Arc::default(),
             remembered: Arc::default(),
         }
@@ -417,6 +420,11 @@ impl View {
     /// Returns whether a node other than this one is live.
     pub fn has_live_peer(&self) -> bool {
         !self.remote.is_empty()
+    }
+
+    /// Returns whether a live peer has named the other nodes, and each of them is live too or has left.
+    pub fn shows_all_nodes(&self) -> bool {
+        self.has_caught_up && self.has_live_peer() && self.gone.iter().all(|node| node.left)
     }
 
     /// Returns the number of memberships on this node and in the whole cluster.

@@ -504,7 +504,7 @@ impl Node {
                     .all(is_live)
             };
             match view.has_live_peer() {
-                true => Instant::now() >= until || have_all_answered(),
+                true => Instant::now() >= until || view.shows_all_nodes() && have_all_answered(),
                 false => search.is_over(false),
             }
         }
@@ -572,5 +572,5 @@ impl Drop for Inner {
 const TASKS_END: Duration = Duration::from_secs(1);
 /// The longest time that a leaving node waits for its disk.
 const FLUSH_MAX: Duration = Duration::from_secs(5);
-/// How long claims and serial jobs wait for silent seeds, once the node has a peer.
+/// How long claims and serial jobs wait for silent seeds and for the nodes that peers name, once the node has a peer.
 const SEEDS_WAIT: Duration = Duration::from_secs(3);

@@ -45,7 +45,7 @@ pub(super) struct Messenger {
 /// The work that remains for the gossip task after a message has been read.
 pub(super) enum Followup {
     Nothing,
-    /// A state has changed.
+    /// The view has to change.
     Pull,
     Probe(Incoming),
 }
@@ -210,6 +210,7 @@ impl Messenger {
             self.exchange.guard.check_links(|run| links.is_linked(run));
         }
         let is_running = |run: &NodeRun| is_running(peers, &self.shared, run);
+        let had_caught_up = self.exchange.has_caught_up;
         let received = self.exchange.receive(from, bytes, &is_running, now)?;
         self.port.note(from, received.dropped, now);
         if let Some(answer) = received.answer {
@@ -226,7 +227,8 @@ impl Messenger {
         } else if let Some(range) = received.next {
             self.request(&from.clone().into(), &range, peers);
         }
-        Ok(match received.has_news {
+        let has_just_caught_up = self.exchange.has_caught_up && !had_caught_up;
+        Ok(match received.has_news || has_just_caught_up {
             true => Followup::Pull,
             false => Followup::Nothing,
         })

@@ -319,10 +319,15 @@ impl ViewStore {
         });
     }
 
-    pub(crate) fn set_peers(&self, remote: Nodes, gone: Arc<Vec<NodeSummary>>) {
+    pub(crate) fn set_peers(
+        &self,
+        remote: Nodes,
+        gone: Arc<Vec<NodeSummary>>,
+        has_caught_up: bool,
+    ) {
         self.change_outline(|view| {
             let view = Arc::make_mut(view);
-            (view.remote, view.gone) = (remote, gone);
+            (view.remote, view.gone, view.has_caught_up) = (remote, gone, has_caught_up);
             true
         });
     }
@@ -399,7 +404,7 @@ mod tests {
             peer.join(scope, &topic(pattern), entry(n));
         }
         let remote = Nodes::unit(peer.run.node.clone(), Arc::new(peer));
-        views.set_peers(remote, Arc::default());
+        views.set_peers(remote, Arc::default(), true);
         for (n, scope, pattern) in [(4, &second, "z.>"), (5, &first, "b"), (6, &first, "b")] {
             views.join(scope, &topic(pattern), entry(n), 0).unwrap();
         }
@@ -455,7 +460,7 @@ mod tests {
         let named = remote
             .iter()
             .map(|node| (node.run.node.clone(), Arc::clone(node)));
-        views.set_peers(named.collect(), Arc::default());
+        views.set_peers(named.collect(), Arc::default(), true);
         views.adopt(&remote);
     }
 
@@ -567,8 +572,8 @@ mod tests {
                 })
                 .collect();
             while !joins.iter().all(|join| join.is_finished()) {
-                views.set_peers(Nodes::new(), Arc::default());
-                views.set_peers(remote.clone(), Arc::default());
+                views.set_peers(Nodes::new(), Arc::default(), true);
+                views.set_peers(remote.clone(), Arc::default(), true);
             }
         });
         let view = views.snapshot();

@@ -1,5 +1,7 @@
 //! How soon the nodes of a cluster and one that joins it know each other.
 
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::switchboard::{Node, Setup, Switchboard, cluster, members, setup, until};
@@ -24,6 +26,34 @@ async fn a_joining_node_and_all_others_know_each_other_at_once() {
     let took = met(&nodes).await;
     assert!(took < AT_ONCE, "{took:?}");
     assert_eq!(members(&nodes[10].view(), "a"), [member]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_its_seed_has_only_greeted_does_not_claim_to_show_all_nodes() {
+    let board = Switchboard::default();
+    let _nodes = cluster(&board, 3).await;
+    // The seed gets the new node's state, but not the question that follows it.
+    let sent = AtomicUsize::new(0);
+    board.cut(move |from, to| {
+        from != 3 && to != 3 || from == 0 || to == 0 && sent.fetch_add(1, Relaxed) == 0
+    });
+    let node = Node::start(&board, 3, &[0]).await;
+    until("the seed is live", AT_ONCE, || node.live().len() == 2).await;
+    assert_eq!(node.view().nodes().len(), 2);
+    assert!(!node.view().shows_all_nodes());
+
+    board.heal();
+    let shows_all = || node.view().shows_all_nodes();
+    until("all are shown", Duration::from_secs(5), shows_all).await;
+    assert_eq!(node.live().len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_others_have_joined_shows_all_nodes_at_once() {
+    let board = Switchboard::default();
+    let first = Node::start(&board, 0, &[]).await;
+    let _second = Node::start(&board, 1, &[0]).await;
+    until("all are shown", AT_ONCE, || first.view().shows_all_nodes()).await;
 }
 
 #[tokio::test(start_paused = true)]

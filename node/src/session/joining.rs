@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_membership::{NodeSummary, Topic, View};
+use tidings_membership::{Topic, View};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Session, SessionState, Sessions};
@@ -27,7 +27,7 @@ impl Session {
         // The routes have a subscriber before the view shows it.
         let is_known = move |view: &Arc<View>| {
             let SessionState { node, routes, .. } = &*state;
-            routes.read().matching(&topic).has_any() || node.has_stopped() || shows_all(view)
+            routes.read().matching(&topic).has_any() || node.has_stopped() || view.shows_all_nodes()
         };
         let mut views = self.state.node.membership.views();
         if is_known(&views.borrow_and_update()) {
@@ -46,18 +46,9 @@ impl Sessions {
         if let Some(until) = self.joins_until {
             let mut views = self.membership.views();
             // After this time, the node goes on with the peers that it knows.
-            let _ = timeout_at(until, views.wait_for(|view| shows_all(view))).await;
+            let _ = timeout_at(until, views.wait_for(|view| view.shows_all_nodes())).await;
         }
     }
-}
-
-/// Whether the view shows a peer, and every known node as live unless it has left. The state of the
-/// first peer names all nodes, and each of them counts as live once it is heard.
-pub(crate) fn shows_all(view: &View) -> bool {
-    let nodes = view.nodes();
-    let others = || nodes.iter().filter(|node| !node.is_self);
-    let is_settled = |node: &NodeSummary| node.live || node.left;
-    others().any(|node| node.live) && others().all(is_settled)
 }
 
 /// The longest time that a node with seeds takes to learn who subscribes. A node that finds no peer

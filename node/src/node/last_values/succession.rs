@@ -14,14 +14,13 @@ use crate::core::questions::node_questions::ASK_AGAIN;
 use crate::core::questions::{Body, NotYet};
 use crate::features::last_values::repair::{HandOver, MapKind, Offer};
 use crate::session::Sessions;
-use crate::session::joining::shows_all;
 
 /// Waits for a peer, and pulls its values. Returns false if no peer has sent them in time.
 pub(crate) async fn catch_up(sessions: &Sessions, transport: &Transport) -> bool {
     let mut views = sessions.membership.views();
     if let Some(until) = sessions.joins_until {
         // The first peer may have just started itself.
-        let _ = timeout_at(until, views.wait_for(|view| shows_all(view))).await;
+        let _ = timeout_at(until, views.wait_for(|view| view.shows_all_nodes())).await;
     }
     if views.wait_for(|view| view.has_live_peer()).await.is_err() {
         return pending().await;
