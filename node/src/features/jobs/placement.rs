@@ -64,7 +64,7 @@ pub(crate) enum Event<'a> {
     HandOver(Goal),
     /// This node is leaving, and this staying holder has to become the owner.
     GiveTo(&'a Holder),
-    /// The copy has not changed for days.
+    /// The copy has not changed for days, or its owner knows of no copies in this store.
     Stale,
     /// The job has ended and is no longer needed. These holders have not confirmed its end.
     Purge(&'a [Holder]),

@@ -112,6 +112,7 @@ pub(crate) enum Replication {
     WasGone,
     /// Answers a greeting with the last commit of the receiver's store that the sender has heard of.
     /// A store that lacks this commit is outdated, for example because it is from a backup.
+    /// A sender that shares no jobs with the store has forgotten its commits, and answers [`Commit::NONE`].
     Knows(Commit),
     /// Asks for [`CaughtUp`](Self::CaughtUp).
     CatchUp,

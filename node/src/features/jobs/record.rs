@@ -74,6 +74,14 @@ pub(crate) struct Commit {
     pub(super) opening: u32,
 }
 
+impl Commit {
+    /// Stands for no commit. Every store counts as having made it.
+    pub(super) const NONE: Self = Self {
+        number: 0,
+        opening: 0,
+    };
+}
+
 /// The large part of a job. The result replaces the task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Content {

@@ -258,6 +258,7 @@ impl Parts {
                 self.intake.receive(ledger, node, &message)?;
                 self.dispatch.serial.receive(ledger, node, &message);
                 self.twins.receive(ledger, node, &message)?;
+                self.repair.receive(ledger, node, &message);
                 self.replicator.receive(ledger, limits, node, message)
             }
             JobMessage::Query(number, query) => self.answers.receive(

@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidings_identity::NodeId;
 use tracing::info;
 
 use super::ledger::{Change, Ledger};
 use super::step::BATCH_MAX;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::placement::{Event, Presence};
+use crate::features::jobs::protocol::Replication;
+use crate::features::jobs::record::{Commit, Record};
 use crate::features::jobs::status::Holder;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::search::Sweep;
@@ -23,6 +26,8 @@ pub(super) struct Repair {
     sweep: Option<Sweep>,
     /// The jobs that could escape a sweep: orphans, and those that have changed their state during one.
     strays: BTreeSet<JobId>,
+    /// The owners that know of no copies here. Their copies may be from a backup.
+    unaware_owners: BTreeSet<u64>,
 }
 
 impl Repair {
@@ -36,6 +41,20 @@ impl Repair {
 
     pub(super) fn add(&mut self, orphans: impl Iterator<Item = JobId>) {
         self.strays.extend(orphans);
+    }
+
+    pub(super) fn receive(&mut self, ledger: &Ledger<'_>, node: &NodeId, message: &Replication) {
+        if let Replication::Knows(Commit::NONE) = message
+            && let Some(Holder { store, .. }) = ledger.peers.holder(node)
+            && ledger
+                .tables
+                .summary
+                .count_placed(|placed| placed.is_open && placed.owner == store)
+                > 0
+        {
+            self.unaware_owners.insert(store);
+            self.is_due = true;
+        }
     }
 
     pub(super) fn advance(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
@@ -70,9 +89,17 @@ impl Repair {
         }
         if let Some(sweep) = &mut self.sweep {
             for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {
+                let Record { id, ref status, .. } = row.record;
+                let is_stale =
+                    !status.state.has_ended() && self.unaware_owners.contains(&status.owner.store);
                 ledger.reconcile(row, Event::PeersChanged)?;
+                if is_stale {
+                    ledger.reconcile(ledger.tables.indexed_row(id)?, Event::Stale)?;
+                }
             }
-            self.sweep.take_if(|sweep| sweep.is_complete());
+            if self.sweep.take_if(|sweep| sweep.is_complete()).is_some() && !self.is_due {
+                self.unaware_owners.clear();
+            }
             ledger.wake();
         }
         Ok(())

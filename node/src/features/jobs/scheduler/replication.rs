@@ -355,15 +355,15 @@ impl Link {
     ) {
         ledger.peers.set_store(node, greeting, ledger.moment.now);
         let holder = ledger.peers.holder(node);
-        let shared = holder
-            .as_ref()
-            .and_then(|holder| ledger.tables.summary.holders.get(holder));
-        if let Some(commit) = shared.and_then(|shared| shared.commit) {
-            ledger.send(node, Replication::Knows(commit));
+        if holder.as_ref() == self.outbox.as_ref().map(|outbox| &outbox.holder) {
+            return;
         }
-        if holder.as_ref() != self.outbox.as_ref().map(|outbox| &outbox.holder) {
-            self.outbox = holder.map(Outbox::new);
+        if let Some(holder) = &holder {
+            let shared = ledger.tables.summary.holders.get(holder);
+            let commit = shared.and_then(|shared| shared.commit);
+            ledger.send(node, Replication::Knows(commit.unwrap_or(Commit::NONE)));
         }
+        self.outbox = holder.map(Outbox::new);
     }
 }
 

@@ -104,3 +104,24 @@ fn a_copy_in_a_restored_store_ends_with_its_job() {
     cluster.change(0, id, JobAction::Delete);
     assert_eq!(cluster.state(1, id), None);
 }
+
+#[test]
+fn a_copy_in_a_restored_store_that_no_peer_remembers_goes_to_its_owner() {
+    let mut cluster = Cluster::new(2);
+    let id = cluster.submit(job());
+    // A later copy tells the holder that the owner has committed the job.
+    cluster.change(0, id, JobAction::Cancel);
+    cluster.change(0, id, JobAction::Retry);
+    let mut other = Store::open(None, &name(1)).unwrap();
+    let mut swap_store = |cluster: &mut Cluster| {
+        std::mem::swap(&mut cluster.nodes[1].store, &mut other);
+        cluster.restart(1);
+        cluster.link([0, 1]);
+        cluster.pass(Duration::from_secs(6));
+    };
+    swap_store(&mut cluster);
+    cluster.change(0, id, JobAction::Delete);
+    swap_store(&mut cluster);
+    cluster.add_worker(0, 1);
+    assert_eq!(cluster.state(1, id), Some(JobState::Running));
+}
