@@ -485,8 +485,9 @@ impl Node {
     }
 
     /// Returns a check of whether the node has found its cluster, or has given up its first search. The first
-    /// peer may have just started too, so the other seeds get a moment to answer. Call this at the start.
-    fn has_searched(&self) -> impl Fn() -> bool + use<> {
+    /// peer may have just started too, so it waits a moment for the other seeds, and until the view `is_enough`.
+    /// Call this at the start.
+    fn has_searched(&self, is_enough: fn(&View) -> bool) -> impl Fn() -> bool + use<> {
         let membership = self.sessions().membership.clone();
         let search = Arc::clone(&self.inner.search);
         let first_seeds = search.addrs().borrow().clone();
@@ -504,7 +505,7 @@ impl Node {
                     .all(is_live)
             };
             match view.has_live_peer() {
-                true => Instant::now() >= until || view.shows_all_nodes() && have_all_answered(),
+                true => Instant::now() >= until || is_enough(&view) && have_all_answered(),
                 false => search.is_over(false),
             }
         }
@@ -572,5 +573,5 @@ impl Drop for Inner {
 const TASKS_END: Duration = Duration::from_secs(1);
 /// The longest time that a leaving node waits for its disk.
 const FLUSH_MAX: Duration = Duration::from_secs(5);
-/// How long claims and serial jobs wait for silent seeds and for the nodes that peers name, once the node has a peer.
+/// How long claims and serial jobs wait for silent nodes, once the node has a peer.
 const SEEDS_WAIT: Duration = Duration::from_secs(3);

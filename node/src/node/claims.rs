@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_membership::{Pattern, Scope, Topic};
+use tidings_membership::{Pattern, Scope, Topic, View};
 use tokio::time::sleep;
 
 use super::Node;
@@ -36,7 +36,7 @@ impl Node {
 
     pub(super) fn spawn_claims(&self) {
         let sessions = Arc::clone(self.sessions());
-        let has_searched = self.has_searched();
+        let has_searched = self.has_searched(View::has_live_peer);
         let task = ClaimTask::new(
             Arc::clone(&sessions.claims),
             Arc::clone(&sessions.features.kept),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::Identity;
+use tidings_membership::View;
 use tidings_transport::{LinkOptions, Net, SystemNet};
 
 use super::Node;
@@ -115,7 +116,7 @@ impl Node {
             sessions.membership.clone(),
             self.transport().cloned(),
             Arc::clone(sessions).joined(),
-            self.has_searched(),
+            self.has_searched(View::shows_all_nodes),
             move || search.expects_peers(),
         ));
     }
