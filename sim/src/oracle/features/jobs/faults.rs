@@ -43,7 +43,7 @@ pub(super) struct Faults {
     /// The same for each host whose store is failing.
     failing: BTreeMap<usize, Option<Duration>>,
     /// The same for stores that no longer fail or are linked again, while peers may not know: the news is
-    /// stuck on a slow path, or the node has ended.
+    /// stuck on a slow path, or the node is frozen or has ended.
     recovered: Vec<Duration>,
     full: BTreeSet<usize>,
     is_cut: bool,
@@ -232,7 +232,8 @@ impl Faults {
                     if peers.contains(&peer) || self.is_retired(peer, truth) {
                         let due = self.absences.remove(&(host, peer)).flatten();
                         let is_congested = self.have_paths_changed && self.floods > 0;
-                        self.recovered.extend(due.filter(|_| is_congested));
+                        let may_not_greet = is_congested || truth.hosts[peer].frozen;
+                        self.recovered.extend(due.filter(|_| may_not_greet));
                     } else {
                         self.absences.entry((host, peer)).or_insert(Some(due));
                     }
