@@ -1,5 +1,6 @@
 //! Tests of exchanges, and of the guard that checks their messages.
 
+mod catching_up;
 mod delegation;
 mod departures;
 mod forgery;

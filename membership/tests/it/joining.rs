@@ -49,14 +49,6 @@ async fn a_node_that_its_seed_has_only_greeted_does_not_claim_to_show_all_nodes(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_others_have_joined_shows_all_nodes_at_once() {
-    let board = Switchboard::default();
-    let first = Node::start(&board, 0, &[]).await;
-    let _second = Node::start(&board, 1, &[0]).await;
-    until("all are shown", AT_ONCE, || first.view().shows_all_nodes()).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn the_next_run_of_a_dead_node_is_known_at_once() {
     let board = Switchboard::default();
     let mut nodes = cluster(&board, 5).await;

@@ -1,4 +1,4 @@
-//! Messages between honest nodes pass the in whatever order they arrive.
+//! Messages between honest nodes pass the guard in whatever order they arrive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
