@@ -16,6 +16,18 @@ fn hand_over<const N: usize>(cluster: &mut Cluster, nodes: [usize; N]) -> [u64; 
     })
 }
 
+/// Node 0 finishes a job while it is cut off from its holder, node 1, which is linked to node 2.
+fn finish_while_cut_off() -> (Cluster, JobId) {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.add_worker(0, 1);
+    cluster.isolate(0);
+    cluster.answer(0, done());
+    cluster.link([1, 2]);
+    (cluster, id)
+}
+
 fn has_settled(cluster: &Cluster) -> bool {
     let mut sent = cluster.sent.iter();
     sent.any(|message| matches!(message, JobMessage::Order(Order::Settled(..))))
@@ -92,13 +104,7 @@ fn a_silent_peer_does_not_keep_a_closing_node_from_a_store_in_memory() {
 
 #[test]
 fn the_new_holder_of_an_ended_job_tells_a_holder_that_the_leaving_owner_has_missed() {
-    let mut cluster = Cluster::unlinked(3);
-    cluster.link([0, 1]);
-    let id = cluster.submit(job());
-    cluster.add_worker(0, 1);
-    cluster.isolate(0);
-    cluster.answer(0, done());
-    cluster.link([1, 2]);
+    let (mut cluster, id) = finish_while_cut_off();
     cluster.link([0, 2]);
     cluster.nodes[0].phase = Phase::Closing;
     cluster.run();
@@ -128,13 +134,7 @@ fn an_absent_holder_hears_of_the_end_of_a_job_from_the_store_that_replaced_it() 
 
 #[test]
 fn a_finished_job_that_its_owner_has_evicted_does_not_come_back_from_the_heir_of_a_holder() {
-    let mut cluster = Cluster::unlinked(3);
-    cluster.link([0, 1]);
-    let id = cluster.submit(job());
-    cluster.add_worker(0, 1);
-    cluster.isolate(0);
-    cluster.answer(0, done());
-    cluster.link([1, 2]);
+    let (mut cluster, id) = finish_while_cut_off();
     assert_eq!(hand_over(&mut cluster, [1]), [0]);
     cluster.suspend(1);
 
