@@ -58,6 +58,7 @@ pub fn job_frame(frame: &[u8]) {
     let arrival = vec![
         Input::Connected {
             node: peer.clone(),
+            incarnation: 1.into(),
             start: 1,
             knows_serial: true,
         },

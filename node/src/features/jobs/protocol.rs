@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidings_identity::NodeId;
+use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{AgentName, Pattern, Scope, Topic};
 
 use super::id::JobId;
@@ -140,10 +140,12 @@ pub(crate) enum Replication {
     Round(u64),
     /// The sender has the receiver's heads up to this round, and has sent its own.
     RoundConfirmed(u64),
-    /// Precedes a round, and asks for the heads of a node that the sender has lost within the hold.
+    /// Precedes a round, and asks for the heads of a node that the sender has lost within the hold, or has yet to meet.
     Absent(NodeId),
     /// The first job that this node owns for each of some keys, as far as the sender knows. An empty list only names the node.
     HeadsOfAbsent(NodeId, Vec<(LineId, Head)>),
+    /// The sender has a channel to this incarnation, which the receiver may not have met.
+    HasPeer(NodeId, Incarnation),
 }
 
 /// A summary of the unfinished jobs that one store has with one serial key. A job is named by its order and id.

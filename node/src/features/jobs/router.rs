@@ -325,6 +325,7 @@ impl State {
         self.unsent.insert(node.clone());
         let input = Input::Connected {
             node: node.clone(),
+            incarnation: end.peer.as_ref().map(|peer| peer.1).unwrap_or_default(),
             start: self.last_number,
             knows_serial: end.knows_serial,
         };

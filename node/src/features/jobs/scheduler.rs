@@ -174,15 +174,18 @@ impl Parts {
         }
         match input {
             Input::Connected {
-                node, knows_serial, ..
+                node,
+                incarnation,
+                knows_serial,
+                ..
             } => {
                 ledger.effects.after_commit.messages.remove(&node);
                 match knows_serial {
-                    true => self.dispatch.serial.connect(ledger, &node),
+                    true => self.dispatch.serial.connect(ledger, &node, incarnation),
                     false => self.dispatch.serial.disconnect(&node),
                 }
                 self.replicator.connect(ledger, limits, &node);
-                ledger.peers.set_knows_serial(&node, knows_serial);
+                ledger.peers.set_run(&node, incarnation, knows_serial);
                 self.dispatch.connect(ledger, &node)?;
                 self.intake.connect(ledger, &node);
             }

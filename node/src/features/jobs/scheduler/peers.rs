@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_identity::NodeId;
+use tidings_identity::{Incarnation, NodeId};
 use tokio::time::Instant;
 
 use crate::core::questions::encode;
@@ -25,6 +25,7 @@ pub(super) struct Peers {
 }
 
 struct Peer {
+    incarnation: Incarnation,
     /// None while the node is connected.
     disconnected: Option<Instant>,
     /// The node's store, or since when it has had none that this node knows of.
@@ -61,6 +62,7 @@ impl Peers {
             .get(node)
             .filter(|peer| peer.disconnected.is_none());
         let peer = Peer {
+            incarnation: Incarnation::default(),
             disconnected: None,
             store: Err(former.and_then(|peer| peer.store.err()).unwrap_or(now)),
             has_greeted: false,
@@ -96,9 +98,9 @@ impl Peers {
         }
     }
 
-    pub(super) fn set_knows_serial(&mut self, node: &NodeId, knows_serial: bool) {
+    pub(super) fn set_run(&mut self, node: &NodeId, incarnation: Incarnation, knows_serial: bool) {
         if let Some(peer) = self.by_name.get_mut(node) {
-            peer.knows_serial = knows_serial;
+            (peer.incarnation, peer.knows_serial) = (incarnation, knows_serial);
         }
     }
 
@@ -133,6 +135,11 @@ impl Peers {
             let may_return = !peer.is_leaving && peer.disconnected >= since;
             (peer.disconnected.is_none() || may_return).then_some(node)
         })
+    }
+
+    /// Returns the last incarnation of a known peer that has had a channel.
+    pub(super) fn incarnation(&self, node: &NodeId) -> Option<Incarnation> {
+        Some(self.by_name.get(node)?.incarnation)
     }
 
     pub(super) fn has_greeted(&self, node: &NodeId) -> bool {

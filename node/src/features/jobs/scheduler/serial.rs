@@ -11,13 +11,15 @@
 //! also brings the heads that peers have of absent nodes.
 
 mod line;
+mod newcomers;
 mod rounds;
 
 use std::collections::{BTreeSet, HashMap};
 
-use tidings_identity::NodeId;
+use tidings_identity::{Incarnation, NodeId};
 
 use self::line::Line;
+use self::newcomers::Newcomers;
 use self::rounds::Rounds;
 use super::ledger::{Change, Ledger};
 use super::step::{BATCH_MAX, Output};
@@ -49,6 +51,7 @@ pub(super) struct Serial {
     pub(super) changed_queues: Vec<Queue>,
     /// The peers whose last heads are from an earlier channel, or from a third node.
     outdated: BTreeSet<NodeId>,
+    newcomers: Newcomers,
     /// The pairs of a peer and another one to which its current heads have been passed on.
     passed_on: BTreeSet<(NodeId, NodeId)>,
     /// The peers to expect after a restart. Jobs that arrive later may name holders that have left in good order.
@@ -103,8 +106,18 @@ impl Serial {
     }
 
     /// Sends a peer all heads. They come before the greeting, which tells the peer that they are complete.
-    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
+    pub(super) fn connect(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        node: &NodeId,
+        incarnation: Incarnation,
+    ) {
         self.disconnect(node);
+        self.newcomers.remove(node, incarnation);
+        for asker in self.rounds.askers() {
+            let introduction = Replication::HasPeer(node.clone(), incarnation);
+            ledger.effects.before_commit.send(asker, introduction);
+        }
         let heads = self
             .lines
             .iter()
@@ -167,7 +180,8 @@ impl Serial {
                 self.pass_on_heads(&mut ledger.effects.before_commit, other, node)
             }
             Replication::HeadsOfAbsent(other, heads)
-                if ledger.peers.is_awaited(other, ledger.moment.now) =>
+                if ledger.peers.is_awaited(other, ledger.moment.now)
+                    || self.newcomers.has(other) =>
             {
                 if self.outdated.insert(other.clone()) {
                     self.end_turns();
@@ -178,12 +192,18 @@ impl Serial {
                     }
                 }
             }
+            Replication::HasPeer(other, incarnation) => {
+                let is_new = self.newcomers.add(ledger, other, *incarnation);
+                if is_new {
+                    self.end_turns();
+                }
+            }
             Replication::Hello(Some(_)) => self.forget_outdated(node),
             Replication::Hello(None) => self.disconnect(node),
             Replication::Round(number) => {
                 let is_first = self.rounds.receive_question(node, *number);
                 if is_first {
-                    self.introduce_peers(&mut ledger.effects.before_commit, node);
+                    self.introduce_peers(ledger, node);
                 }
             }
             Replication::RoundConfirmed(number) => self.rounds.receive_answer(node, *number),
@@ -200,14 +220,19 @@ impl Serial {
         Some(self.lines.entry(id).or_default())
     }
 
-    /// Names the other nodes to a peer, which may be too new to know that it misses them.
-    fn introduce_peers(&self, output: &mut Output, to: &NodeId) {
+    /// Names the other nodes to a peer, which may not know that it misses them.
+    fn introduce_peers(&self, ledger: &mut Ledger<'_>, to: &NodeId) {
+        let output = &mut ledger.effects.before_commit;
+        for other in self.rounds.peers().filter(|other| *other != to) {
+            let incarnation = ledger.peers.incarnation(other).unwrap_or_default();
+            output.send(to, Replication::HasPeer(other.clone(), incarnation));
+        }
         let with_own_heads = self.outdated.iter().filter(|node| {
             self.lines
                 .values()
                 .any(|line| line.head_of_owner(node).is_some())
         });
-        for other in self.rounds.peers().chain(with_own_heads) {
+        for other in with_own_heads {
             output.send(to, Replication::HeadsOfAbsent(other.clone(), Vec::new()));
         }
     }
@@ -238,6 +263,7 @@ impl Serial {
 
     /// Begins and ends turns. Call it after the inputs of a step, and before its offers.
     pub(super) fn review(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        self.newcomers.expire(ledger);
         if self.lines.is_empty() {
             self.unreviewed.clear();
             return Ok(());
@@ -245,6 +271,7 @@ impl Serial {
         while let Some(gone) = self
             .outdated
             .iter()
+            .filter(|node| !self.newcomers.has(node))
             .find(|node| ledger.peers.has_lacked_store(node, ledger.moment.now))
             .cloned()
         {
@@ -343,7 +370,7 @@ impl Serial {
             send_heads(&mut ledger.effects.before_commit, node, &early);
             send_heads(&mut ledger.effects.after_commit, node, &late);
         }
-        self.rounds.send(ledger, &self.outdated);
+        self.rounds.send(ledger, &self.outdated, &self.newcomers);
     }
 
     fn remove(&mut self, id: LineId) {

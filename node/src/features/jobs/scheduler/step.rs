@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_identity::NodeId;
+use tidings_identity::{Incarnation, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
@@ -20,6 +20,7 @@ pub(crate) enum Input {
     /// The channel to this node has started or restarted. The node has a channel to itself too.
     Connected {
         node: NodeId,
+        incarnation: Incarnation,
         /// The router's number for this start.
         start: u64,
         /// Whether the node is a peer that can hold serial jobs.

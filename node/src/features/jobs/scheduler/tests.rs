@@ -45,6 +45,7 @@ struct Cluster {
 }
 
 struct TestNode {
+    incarnation: u64,
     scheduler: Scheduler,
     store: Store,
     inputs: Vec<Input>,
@@ -99,6 +100,7 @@ impl Cluster {
         let nodes = (0..size).map(|node| {
             let store = Store::open(None, &name(node)).unwrap();
             TestNode {
+                incarnation: 1,
                 scheduler: Scheduler::new(&store, JobsConfig::default(), HOLD, now),
                 store,
                 inputs: Vec::new(),
@@ -140,8 +142,10 @@ impl Cluster {
     /// Opens one direction of a link, and makes no step.
     fn connect(&mut self, from: usize, to: usize) {
         if self.links.insert((from, to)) {
+            let incarnation = self.nodes[to].incarnation.into();
             self.nodes[from].inputs.push(Input::Connected {
                 node: name(to),
+                incarnation,
                 start: 0,
                 knows_serial: from != to
                     && !self.older.contains(&to)
@@ -162,6 +166,7 @@ impl Cluster {
         self.suspend(number);
         let node = &mut self.nodes[number];
         node.scheduler = Scheduler::new(&node.store, JobsConfig::default(), HOLD, self.now);
+        node.incarnation += 1;
         node.inputs.clear();
         node.phase = Phase::Staying;
         node.is_suspended = false;

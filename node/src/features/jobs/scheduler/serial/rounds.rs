@@ -9,6 +9,7 @@ use std::time::Duration;
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
+use super::newcomers::Newcomers;
 use crate::features::jobs::protocol::Replication;
 use crate::features::jobs::scheduler::ledger::Ledger;
 
@@ -98,6 +99,12 @@ impl Rounds {
         self.peers.keys()
     }
 
+    /// Returns the peers that have begun a round on their present channels.
+    pub(super) fn askers(&self) -> impl Iterator<Item = &NodeId> {
+        let peers = self.peers.iter();
+        peers.filter_map(|(node, peer)| peer.has_asked.then_some(node))
+    }
+
     /// Returns whether this is the peer's first question on its channel.
     pub(super) fn receive_question(&mut self, node: &NodeId, round: u64) -> bool {
         self.peers.get_mut(node).is_some_and(|peer| {
@@ -118,11 +125,17 @@ impl Rounds {
         }
     }
 
-    pub(super) fn send(&mut self, ledger: &mut Ledger<'_>, outdated: &BTreeSet<NodeId>) {
+    pub(super) fn send(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        outdated: &BTreeSet<NodeId>,
+        newcomers: &Newcomers,
+    ) {
         let begins = std::mem::take(&mut self.is_requested);
         let mut absent = BTreeSet::new();
         if begins {
             absent = absent_peers(ledger, outdated);
+            absent.extend(newcomers.names().cloned());
             self.last += 1;
             self.began = Some(ledger.moment.now);
         }

@@ -94,6 +94,7 @@ fn a_silent_peer_does_not_keep_a_closing_node_from_a_store_in_memory() {
     let id = cluster.submit(single);
     cluster.nodes[0].inputs.push(Input::Connected {
         node: name(2),
+        incarnation: 1.into(),
         start: 0,
         knows_serial: true,
     });
@@ -209,6 +210,7 @@ fn a_store_that_appears_late_does_not_undo_a_confirmed_hand_over() {
     cluster.nodes[1].inputs.extend([
         Input::Connected {
             node: name(3),
+            incarnation: 1.into(),
             start: 0,
             knows_serial: true,
         },

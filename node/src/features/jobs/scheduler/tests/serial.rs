@@ -8,6 +8,22 @@ fn turn(key: &str) -> NewJob {
     }
 }
 
+/// Returns a serial job without a copy, so that only heads tell other stores of it.
+fn single_turn() -> NewJob {
+    let mut job = turn("a");
+    Arc::make_mut(&mut job.spec).copies = 1;
+    job
+}
+
+/// Tells a node that a peer has left in good order.
+fn see_leave(cluster: &mut Cluster, node: usize, peer: usize) {
+    cluster.nodes[node].inputs.push(Input::Disconnected {
+        node: name(peer),
+        has_left: true,
+    });
+    cluster.run();
+}
+
 /// Returns a cluster in which each node has a worker with free slots.
 fn with_workers(size: usize) -> Cluster {
     let mut cluster = Cluster::new(size);
@@ -102,22 +118,55 @@ fn two_majorities_that_share_a_node_do_not_overlap() {
     cluster.link(0..2);
     let [first, _] = [0, 2].map(|node| {
         cluster.unix -= Duration::from_millis(100);
-        cluster
-            .receipt(
-                node,
-                NewJob {
-                    spec: Spec {
-                        copies: 1,
-                        ..Spec::clone(&turn("a").spec)
-                    }
-                    .into(),
-                    ..job()
-                },
-                None,
-            )
-            .id
+        cluster.receipt(node, single_turn(), None).id
     });
     assert_eq!(offered(&cluster), [first]);
+}
+
+#[test]
+fn job_of_a_node_that_has_left_and_returned_out_of_reach_holds_its_key() {
+    let mut cluster = with_workers(3);
+    cluster.restart(2);
+    see_leave(&mut cluster, 0, 2);
+    cluster.link(1..3);
+    cluster.add_worker(2, 1);
+    let [first, second] = [2, 0].map(|node| cluster.receipt(node, single_turn(), None).id);
+    assert_eq!(offered(&cluster), [first]);
+    cluster.link(0..3);
+    cluster.answer(2, done());
+    assert_eq!(offered(&cluster), [second]);
+}
+
+#[test]
+fn job_of_a_node_that_joins_late_and_out_of_reach_holds_its_key_for_the_hold() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link(0..2);
+    cluster.add_worker(0, 1);
+    cluster.submit(single_turn());
+    cluster.answer(0, done());
+    cluster.pass(2 * HOLD);
+
+    cluster.restart(2);
+    cluster.link(1..3);
+    cluster.add_worker(2, 1);
+    let [first, second] = [2, 0].map(|node| cluster.receipt(node, single_turn(), None).id);
+    assert_eq!(offered(&cluster), [first]);
+    cluster.pass(HOLD);
+    assert_eq!(offered(&cluster), [first, second]);
+}
+
+#[test]
+fn peer_that_has_missed_a_departure_does_not_hold_up_a_key() {
+    let mut cluster = with_workers(3);
+    cluster.receipt(2, single_turn(), None);
+    cluster.links.remove(&(2, 1));
+    cluster.answer(2, done());
+    cluster
+        .links
+        .retain(|link| ![(0, 2), (2, 0)].contains(link));
+    see_leave(&mut cluster, 0, 2);
+    let next = cluster.submit(single_turn());
+    assert_eq!(offered(&cluster), [next]);
 }
 
 #[test]
