@@ -194,6 +194,8 @@ impl Schedule {
                     // Such an address stands for a name that only a proxy can resolve.
                     _ if self.want.addr.ip().is_unspecified() => Over::Tcp,
                     TcpUse::AfterFailure if !doubts_udp => Over::Udp,
+                    // The peer will soon count as down, however slow the recent handshakes were.
+                    _ if self.want.need == Need::Stalled => Over::UdpThenTcp(PATIENCE_MIN),
                     _ => Over::UdpThenTcp(unless_last(
                         Via::Tcp,
                         pace.patience(now).min(pace.delay_max()),

@@ -297,6 +297,14 @@ fn slow_handshake_does_not_keep_a_node_from_tcp() {
 }
 
 #[test]
+fn slow_handshake_does_not_delay_tcp_for_a_link_whose_relay_has_gone() {
+    let mut world = World::new();
+    world.machine.pace.record_handshake(seconds(1), world.now);
+    world.want(1, Need::Stalled, true, None);
+    assert!(world.time_to_link(1, Via::Tcp) < seconds(1));
+}
+
+#[test]
 fn last_working_path_comes_first_for_an_hour() {
     for via in [Via::Tcp, Via::Nat, Via::Relay] {
         for (ago, is_first) in [(3_000, true), (4_000, false)] {
