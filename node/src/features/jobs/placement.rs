@@ -154,7 +154,7 @@ pub(crate) fn reconcile(
 /// Whether a holder that has not confirmed the status of a job is a [source of twins](Kept::twin_source).
 /// A node asks this after a restart.
 pub(crate) fn may_have_twin(status: &Status, unaware: &Holder) -> bool {
-    status.owner == *unaware || status.term > 0 && !status.state.has_ended()
+    status.owner == *unaware || status.term > 0
 }
 
 impl Event<'_> {
@@ -381,10 +381,13 @@ impl<'a, K: Knowledge> Draft<'a, K> {
             return true;
         }
         // A holder that misses the end would run the job again. A store that has forgotten the job does not
-        // pass the end on, or the holders could bring the job back to each other for ever.
+        // pass the end on, or the holders could bring the job back to each other for ever. Nor does one that
+        // knew of this end, or two holders that miss each other would take the job over in turn.
+        let outcome = |status: &Status| (status.state, status.round, status.changed_ms);
+        let is_news = outcome(status) != outcome(self.before.status);
         let is_leaving = !self.is_staying(from);
         let has_ended = status.state.has_ended();
-        let is_end = has_ended && (is_leaving || !self.is_new);
+        let is_end = has_ended && (is_leaving || is_news);
         // The sender may be gone when the holders that are unreachable now return.
         let is_out_of_reach =
             (is_leaving || has_ended) && !self.peers.presence(holder).is_connected();
@@ -413,14 +416,14 @@ impl<'a, K: Knowledge> Draft<'a, K> {
             return Some(owner);
         }
         let me = self.peers.me();
-        let is_inherited = self.is_owned && (self.is_new || owner != me) && !state.has_ended();
+        let is_inherited = self.is_owned && (self.is_new || owner != me);
         // A holder that had no room for the owner's copy may have accepted a later copy from this store.
         let is_dropped = |holder| {
             !self.status.holders.contains(holder)
                 && self.peers.presence(holder) != Presence::Replaced
         };
         let has_lost_holder = self.is_from_copy && holders.iter().any(is_dropped);
-        let is_restored = is_inherited && !holders.contains(me);
+        let is_restored = is_inherited && !state.has_ended() && !holders.contains(me);
         if has_lost_holder || is_restored {
             return Some(me);
         }

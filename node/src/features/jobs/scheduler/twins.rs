@@ -39,7 +39,7 @@ impl Twins {
                     continue;
                 };
                 if may_have_twin(&row.record.status, &holder) {
-                    self.suspects.insert(id, holder.clone());
+                    self.suspect(&row.record, holder.clone(), &ledger.me);
                 }
             }
         }
@@ -62,16 +62,24 @@ impl Twins {
     /// Begins to look for the twins that the reconciler has found possible.
     pub(super) fn add_suspects(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         for (id, source) in std::mem::take(&mut ledger.twin_sources) {
-            // A suspect whose source is this store stays until its job is deleted, so it gets a lower limit.
-            let max = SUSPECTS_MAX / if source == ledger.me { 2 } else { 1 };
-            if self.suspects.len() < max
-                && let Some(row) = ledger.tables.row(id)?
+            if let Some(row) = ledger.tables.row(id)?
+                && self.suspect(&row.record, source, &ledger.me)
             {
-                self.suspects.insert(id, source);
                 seek(ledger, &row.record);
             }
         }
         Ok(())
+    }
+
+    /// Returns whether there was room. Two kinds of suspects may use only half of it: ended jobs, which are
+    /// many, and those whose source is this store, which stay until their jobs are deleted.
+    fn suspect(&mut self, record: &Record, source: Holder, me: &Holder) -> bool {
+        let is_minor = record.status.state.has_ended() || source == *me;
+        let has_room = self.suspects.len() < SUSPECTS_MAX / if is_minor { 2 } else { 1 };
+        if has_room {
+            self.suspects.insert(record.id, source);
+        }
+        has_room
     }
 
     pub(super) fn receive(

@@ -149,6 +149,49 @@ fn a_finished_job_that_its_owner_has_evicted_does_not_come_back_from_the_heir_of
 }
 
 #[test]
+fn two_holders_that_reach_only_a_third_do_not_take_a_finished_job_from_each_other_for_ever() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([1, 2]);
+    let id = cluster.receipt(1, job(), None).id;
+    cluster.add_worker(1, 1);
+    cluster.answer(1, done());
+    cluster.isolate(1);
+    cluster.link([0, 1]);
+    cluster.link([0, 2]);
+    cluster.pass(2 * HOLD);
+    let terms =
+        |cluster: &mut Cluster| [0, 1, 2].map(|node| cluster.status(node, id).unwrap().term);
+    let before = terms(&mut cluster);
+    cluster.pass(2 * HOLD);
+    assert_eq!(terms(&mut cluster), before);
+}
+
+#[test]
+fn results_from_both_sides_of_a_partition_merge_although_both_first_holders_are_gone() {
+    let mut cluster = Cluster::unlinked(6);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.isolate(0);
+    cluster.link([0, 2]);
+    cluster.link([1, 3]);
+    cluster.pass(2 * HOLD);
+    for node in [0, 1] {
+        cluster.add_worker(node, 1);
+        cluster.answer(node, done());
+        cluster.suspend(node);
+        // Otherwise the heirs would choose each other for their missing copies.
+        cluster.link([node + 2, node + 4]);
+        cluster.pass(2 * HOLD);
+    }
+    let ended_ms =
+        |cluster: &mut Cluster| [2, 3].map(|node| cluster.status(node, id).unwrap().changed_ms);
+    let [first, second] = ended_ms(&mut cluster);
+    assert!(first < second);
+    cluster.link([2, 3]);
+    assert_eq!(ended_ms(&mut cluster), [first; 2]);
+}
+
+#[test]
 fn a_job_that_its_owner_deletes_does_not_come_back_from_the_heir_of_a_holder() {
     let mut cluster = Cluster::unlinked(3);
     cluster.link([0, 1]);
