@@ -141,6 +141,11 @@ impl Tombstone {
     pub(super) fn covers(&self, record: &Record) -> bool {
         record.status.order == self.order && record.status.round <= self.round
     }
+
+    /// Whether a record with this id is a later job with the same key.
+    pub(super) fn precedes(&self, record: &Record) -> bool {
+        self.order < record.status.order
+    }
 }
 
 impl Seal {

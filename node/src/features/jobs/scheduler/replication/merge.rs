@@ -75,23 +75,28 @@ fn find_tombstone(
 }
 
 /// Forgets a job that another holder has forgotten. A result stays for its time, unless it is deleted.
-pub(super) fn apply_tombstone(ledger: &mut Ledger<'_>, tombstone: Tombstone) -> Result<()> {
-    match ledger
-        .tables
-        .row(tombstone.id)?
-        .filter(|row| tombstone.covers(&row.record))
-    {
-        Some(row) if tombstone.is_deletion || row.record.status.state != JobState::Done => {
-            if let Some(node) = row
-                .record
-                .status
-                .running_on()
-                .filter(|_| tombstone.is_deletion && row.is_owned)
-            {
-                ledger.send(node, Order::Stop(tombstone.id, StopReason::Cancelled));
-            }
-            ledger.bury(row, tombstone)
-        }
-        _ => Ok(()),
+pub(super) fn apply_tombstone(
+    ledger: &mut Ledger<'_>,
+    from: &Holder,
+    tombstone: Tombstone,
+) -> Result<()> {
+    let Some(row) = ledger.tables.row(tombstone.id)? else {
+        return Ok(());
+    };
+    let status = &row.record.status;
+    // The forgotten job may have outranked this one in the sender's store, which then has neither.
+    if tombstone.precedes(&row.record) && status.holders.contains(from) {
+        ledger.effects.commits = true;
+        return ledger.owe(from, tombstone.id, false);
     }
+    if !tombstone.covers(&row.record) || !tombstone.is_deletion && status.state == JobState::Done {
+        return Ok(());
+    }
+    if let Some(node) = status
+        .running_on()
+        .filter(|_| tombstone.is_deletion && row.is_owned)
+    {
+        ledger.send(node, Order::Stop(tombstone.id, StopReason::Cancelled));
+    }
+    ledger.bury(row, tombstone)
 }

@@ -73,6 +73,28 @@ fn a_deletion_reaches_an_absent_holder_and_spares_a_later_job_with_its_key() {
 }
 
 #[test]
+fn an_owner_gets_its_job_back_after_a_deleted_job_with_the_same_key_has_displaced_it() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([1, 2]);
+    cluster.receipt(2, job(), Some(KEY));
+    cluster.isolate(1);
+    cluster.change(2, KEY, JobAction::Delete);
+    cluster.link([0, 2]);
+    cluster.pass(Duration::from_secs(1));
+    assert!(!cluster.receipt(0, job(), Some(KEY)).is_duplicate);
+    let later = cluster.status(0, KEY);
+
+    cluster.isolate(2);
+    cluster.link([0, 1]);
+    cluster.nodes[1].phase = Phase::HandingOver;
+    cluster.run();
+    cluster.suspend(1);
+    assert_ne!(cluster.status(0, KEY), later);
+    cluster.link([0, 2]);
+    assert_eq!(cluster.status(0, KEY), later);
+}
+
+#[test]
 fn the_owner_tells_its_worker_that_a_job_which_another_holder_has_deleted_is_cancelled() {
     let mut cluster = Cluster::new(2);
     let id = cluster.submit(job());
