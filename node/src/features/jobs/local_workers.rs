@@ -348,7 +348,7 @@ impl LocalWorkers {
                 if self.adopt(from, id, number) {
                     self.send(from, Report::Running(id, number, None));
                 } else {
-                    let outcome = self.outcomes.of(id, number).unwrap_or(Outcome::Lost);
+                    let outcome = self.outcomes.answer_claim(from, id, number);
                     self.send(from, Report::Ended(id, number, outcome));
                 }
             }
@@ -372,6 +372,9 @@ impl LocalWorkers {
         }
         if let Some(done) = self.outcomes.result(id) {
             return self.send(from, Report::Ended(id, number, done));
+        }
+        if self.outcomes.take_denial(from, id, number) {
+            return self.send(from, Report::Ended(id, number, Outcome::Declined));
         }
         let worker = self.workers.get_mut(&offer.worker);
         let Some(worker) = worker.filter(|worker| worker.has_slot(is_reserved)) else {

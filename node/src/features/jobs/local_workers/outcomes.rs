@@ -14,6 +14,8 @@ pub(crate) struct Outcomes {
     by_job: BTreeMap<JobId, Retained>,
     by_age: BTreeSet<(Instant, JobId)>,
     bytes: usize,
+    /// The unknown attempts that this node has called lost, each with the scheduler that has claimed it.
+    denied: BTreeMap<(JobId, u32), NodeId>,
 }
 
 #[derive(Debug)]
@@ -76,8 +78,26 @@ impl Outcomes {
         }
     }
 
+    /// Returns the outcome of an attempt that is not running here.
+    pub(super) fn answer_claim(&mut self, scheduler: &NodeId, id: JobId, attempt: u32) -> Outcome {
+        self.of(id, attempt).unwrap_or_else(|| {
+            if self.denied.len() >= DENIED_MAX {
+                self.denied.pop_first();
+            }
+            self.denied.insert((id, attempt), scheduler.clone());
+            Outcome::Lost
+        })
+    }
+
+    /// Returns whether the claim of another scheduler, which runs the job again, has overtaken this offer.
+    /// That counts only once, because a scheduler that still owns the job repeats its offer.
+    pub(super) fn take_denial(&mut self, offerer: &NodeId, id: JobId, attempt: u32) -> bool {
+        let claimer = self.denied.remove(&(id, attempt));
+        claimer.is_some_and(|claimer| claimer != *offerer)
+    }
+
     /// Returns the outcome of an attempt. A result counts whichever attempt it is from.
-    pub(super) fn of(&self, id: JobId, attempt: u32) -> Option<Outcome> {
+    fn of(&self, id: JobId, attempt: u32) -> Option<Outcome> {
         let retained = self.by_job.get(&id)?;
         let is_of_attempt = retained
             .schedulers
@@ -115,4 +135,5 @@ impl Retained {
 }
 
 const BYTES_MAX: usize = 128 << 20;
+const DENIED_MAX: usize = 4_096;
 const KEPT: Duration = Duration::from_secs(86_400);

@@ -146,6 +146,18 @@ fn withheld_job_frees_its_worker_when_cancelled_and_is_not_blamed_for_a_crash() 
 }
 
 #[test]
+fn offer_that_the_claim_of_a_new_owner_has_overtaken_is_declined_once() {
+    let mut workers = LocalWorkers::default();
+    let worker = workers.open(1);
+    for (job, claimer, is_accepted) in [(1, "heir".parse().unwrap(), false), (2, owner(), true)] {
+        workers.receive(&claimer, Order::Claim(id(job), 1), Instant::now());
+        assert_eq!(workers.outcome(job), Some(Outcome::Lost));
+        assert_eq!(workers.offer(Order::Offer, worker, job), is_accepted);
+    }
+    assert!(workers.offer(Order::Offer, worker, 1));
+}
+
+#[test]
 fn paused_worker_gives_untaken_jobs_back_and_cannot_resume_during_a_drain() {
     let mut workers = LocalWorkers::default();
     let worker = workers.open(1);
