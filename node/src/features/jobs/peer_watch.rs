@@ -49,6 +49,9 @@ pub(crate) async fn follow_peers(
         let is_in_minority = 2 * staying().filter(|node| node.live).count() <= staying().count()
             || nodes.len() == 1 && expects_peers();
         router.is_in_minority.store(is_in_minority, Relaxed);
+        router
+            .misses_node
+            .store(staying().any(|node| !node.live), Relaxed);
         router.has_searched.fetch_or(has_searched, SeqCst);
         if unlinked.is_empty() || began.elapsed() >= LINKS_WAIT {
             let _ = router.is_ready.set(());

@@ -47,6 +47,8 @@ pub(crate) struct Router {
     pub(super) has_searched: AtomicBool,
     /// Whether at most half of the known nodes are live, or the node has seeds and knows no peer.
     pub(super) is_in_minority: AtomicBool,
+    /// Whether a known node is not live, and has not left.
+    pub(super) misses_node: AtomicBool,
     /// Asks the task that follows the peers to look at them now.
     pub(super) peers_changed: Notify,
     /// Asks the scheduler for a step, for example because a channel has room again.
@@ -91,6 +93,7 @@ impl Router {
             awaits_links: AtomicBool::new(false),
             has_searched: AtomicBool::new(false),
             is_in_minority: AtomicBool::new(false),
+            misses_node: AtomicBool::new(false),
             peers_changed: Notify::new(),
             step_wanted: Notify::new(),
         };

@@ -116,6 +116,7 @@ pub(super) fn awaits_heir(ledger: &Ledger<'_>) -> bool {
     holders().any(|holder| {
         holder.node != ledger.me.node && ledger.presence(holder) == Presence::Replaced
     }) && (nodes.any(|node| ledger.peers.is_awaited(node, ledger.moment.now))
+        || ledger.moment.misses_node && ledger.peers.is_within_first_hold(ledger.moment.now)
         || ledger.peers.awaits_restart(ledger.moment.now))
 }
 

@@ -69,6 +69,8 @@ pub(crate) struct Moment {
     pub(crate) peer_count: Option<usize>,
     /// Whether membership misses half of the cluster or more. A new scheduler has never met those peers.
     pub(crate) is_in_minority: bool,
+    /// Whether membership misses any node.
+    pub(crate) misses_node: bool,
     /// None if schedules run without a check.
     pub(crate) guard: Option<Arc<ScheduleGuard>>,
 }

@@ -36,6 +36,8 @@ struct Cluster {
     unix: Duration,
     /// The nodes that stand for release 0.4.
     older: Vec<usize>,
+    /// Whether membership knows of a further node, which is unreachable.
+    misses_node: bool,
     /// Pairs of a sender and a receiver.
     links: BTreeSet<(usize, usize)>,
     /// The offers that the test has not looked at, each with whether its job is to run alone.
@@ -114,6 +116,7 @@ impl Cluster {
             now,
             unix: 20_000 * DAY,
             older: Vec::new(),
+            misses_node: false,
             links: BTreeSet::new(),
             offers: Vec::new(),
             sent: Vec::new(),
@@ -202,6 +205,7 @@ impl Cluster {
             awaits_links: false,
             peer_count: Some(0),
             is_in_minority: false,
+            misses_node: self.misses_node,
             guard: Default::default(),
         };
         let mut effects = Effects::default();

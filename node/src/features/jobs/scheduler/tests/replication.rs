@@ -95,6 +95,20 @@ fn an_owner_gets_its_job_back_after_a_deleted_job_with_the_same_key_has_displace
 }
 
 #[test]
+fn a_restarted_holder_waits_for_a_node_that_it_has_never_met_before_it_succeeds_a_replaced_owner() {
+    let mut cluster = Cluster::new(2);
+    let id = cluster.submit(job());
+    cluster.nodes[0].store = Store::open(None, &name(0)).unwrap();
+    (0..2).for_each(|node| cluster.restart(node));
+    cluster.misses_node = true;
+    cluster.link(0..2);
+    for (time, owner) in [(HOLD / 2, 0), (HOLD, 1)] {
+        cluster.pass(time);
+        assert_eq!(cluster.status(1, id).unwrap().owner.node, name(owner));
+    }
+}
+
+#[test]
 fn the_owner_tells_its_worker_that_a_job_which_another_holder_has_deleted_is_cancelled() {
     let mut cluster = Cluster::new(2);
     let id = cluster.submit(job());
