@@ -14,6 +14,8 @@ pub struct LinkEnd {
     pub incarnation: Incarnation,
     /// The number of the link, which no other link of the pair has.
     pub number: LinkNumber,
+    /// Whether the link runs over TCP.
+    pub is_tcp: bool,
     /// Whether another node relays the link.
     pub is_relayed: bool,
     /// Whether a Byzantine member relays the link.
@@ -60,6 +62,7 @@ impl LinkEnd {
                 to: name::host(&link.peer)?,
                 incarnation: up.incarnation,
                 number: up.number,
+                is_tcp: up.path == LinkPath::Tcp,
                 is_relayed: matches!(up.path, LinkPath::Relay(_)),
                 is_via_liar: matches!(&up.path, LinkPath::Relay(relay) if name::is_liar(relay.as_str())),
             })

@@ -8,13 +8,16 @@ use crate::journal::{GroundTruth, LinkEnd, Oracle, Phase};
 /// In a quiet network each two nodes have a link, which holds and is the same at both ends.
 ///
 /// A link that a Byzantine member relays has to move once one of its ends has caught a liar. `reach`
-/// bounds the time for that, and the next link must hold again.
+/// bounds the time for that, and the next link must hold again. A relayed link may also move once after
+/// one of its ends has moved a link off TCP, because its packets may be too large for UDP.
 #[derive(Debug, Default)]
 pub struct Links {
     /// The last link that a host had to another, and when it was first seen.
     ends: BTreeMap<(usize, usize), (LinkEnd, Duration)>,
     /// The number of violations that each host has caught, and when it last changed.
     caught: BTreeMap<usize, (u64, Duration)>,
+    /// When each host has last moved a link off TCP.
+    left_tcp: BTreeMap<usize, Duration>,
 }
 
 impl Oracle for Links {
@@ -55,6 +58,9 @@ impl Oracle for Links {
                 }
             }
             if let Some(link) = link.filter(|link| known[0].is_none_or(|(end, _)| end != **link)) {
+                if !link.is_tcp && known[0].is_some_and(|(end, _)| end.is_tcp) {
+                    self.left_tcp.insert(host, truth.at);
+                }
                 self.ends.insert((host, other), (*link, truth.at));
             }
         }
@@ -65,7 +71,10 @@ impl Oracle for Links {
 impl Links {
     fn may_move(&self, (link, since): &(LinkEnd, Duration)) -> bool {
         let has_caught = |host| self.caught.get(&host).is_some_and(|(_, at)| at >= since);
-        link.is_via_liar && (has_caught(link.on) || has_caught(link.to))
+        let has_left_tcp = |host| self.left_tcp.get(&host).is_some_and(|at| at > since);
+        [link.on, link.to].into_iter().any(|host| {
+            link.is_via_liar && has_caught(host) || link.is_relayed && has_left_tcp(host)
+        })
     }
 }
 
@@ -74,19 +83,57 @@ mod tests {
     use super::*;
     use crate::journal::TraceEvent;
 
-    #[test]
-    fn missing_or_mismatched_link_is_found_in_the_quiet_phase() {
-        let link = |to: usize, counter: u64| LinkEnd {
-            on: 1 - to,
+    fn link(to: usize, counter: u64) -> LinkEnd {
+        let number = serde_json::json!({ "incarnation": 7, "counter": counter });
+        LinkEnd {
+            on: usize::from(to == 0),
             to,
             incarnation: 7.into(),
-            number: serde_json::from_value(
-                serde_json::json!({ "incarnation": 7, "counter": counter }),
-            )
-            .unwrap(),
+            number: serde_json::from_value(number).unwrap(),
+            is_tcp: false,
             is_relayed: false,
             is_via_liar: false,
+        }
+    }
+
+    fn started(hosts: usize) -> GroundTruth {
+        let mut truth = GroundTruth::new(hosts);
+        let incarnation = 7.into();
+        (0..hosts).for_each(|host| truth.apply(&TraceEvent::Started { host, incarnation }));
+        truth
+    }
+
+    #[test]
+    fn relayed_link_may_move_once_after_its_hop_has_left_tcp() {
+        let relayed = |counter| LinkEnd {
+            is_relayed: true,
+            ..link(2, counter)
         };
+        for is_tcp in [true, false] {
+            let (mut truth, mut links) = (started(3), Links::default());
+            let mut check = |phase, ends: [LinkEnd; 2]| {
+                truth.apply(&TraceEvent::Phase { phase });
+                truth.at += Duration::from_secs(1);
+                links.check_links(0, &ends, &truth).is_ok()
+            };
+            assert!(check(
+                Phase::Chaos,
+                [
+                    LinkEnd {
+                        is_tcp,
+                        ..link(1, 1)
+                    },
+                    relayed(2)
+                ]
+            ));
+            assert!(check(Phase::Healing, [link(1, 3), relayed(2)]));
+            assert_eq!(check(Phase::Quiet, [link(1, 3), relayed(4)]), is_tcp);
+            assert!(!check(Phase::Quiet, [link(1, 3), relayed(5)]));
+        }
+    }
+
+    #[test]
+    fn missing_or_mismatched_link_is_found_in_the_quiet_phase() {
         let via_liar = LinkEnd {
             is_relayed: true,
             is_via_liar: true,
@@ -99,14 +146,7 @@ mod tests {
             (Phase::Quiet, [vec![via_liar], vec![link(0, 2)]], false),
             (Phase::Healing, [vec![link(1, 3)], vec![]], true),
         ] {
-            let (mut truth, mut links) = (GroundTruth::new(2), Links::default());
-            for host in 0..2 {
-                let incarnation = 7;
-                truth.apply(&TraceEvent::Started {
-                    host,
-                    incarnation: incarnation.into(),
-                });
-            }
+            let (mut truth, mut links) = (started(2), Links::default());
             truth.apply(&TraceEvent::Phase { phase });
             let found = (0..2).find_map(|host| links.check_links(host, &ends[host], &truth).err());
             assert_eq!(found.is_none(), holds, "{found:?}");
