@@ -58,7 +58,7 @@ pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
         Box::<needless_loss::NeedlessLoss>::default(),
         Box::<gossip::Gossip>::default(),
         Box::<monitor::Monitor>::default(),
-        Box::<questions::Questions>::default(),
+        Box::new(questions::Questions::new(plan)),
         Box::<changes::Changes>::default(),
         Box::<kept::Kept>::default(),
         Box::<streams::Streams>::default(),

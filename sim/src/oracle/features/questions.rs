@@ -6,6 +6,7 @@ use tidings::{MemberId, Pattern, QueueGroup, Topic};
 
 use crate::journal::{GroundTruth, Oracle, SessionNumber, TraceEvent};
 use crate::oracle::calm::Calm;
+use crate::plan::Plan;
 use crate::plan::event::{RequestKind, RequestResult};
 
 /// Every request ends with a reply, or with the reason why there is none.
@@ -173,6 +174,14 @@ impl Oracle for Questions {
 }
 
 impl Questions {
+    /// Creates the oracle for the certificates of a plan.
+    pub fn new(plan: &Plan) -> Self {
+        Self {
+            calm: Calm::new(plan),
+            ..Self::default()
+        }
+    }
+
     fn check_received(&mut self, event: &TraceEvent) -> Result<(), String> {
         let TraceEvent::Questioned {
             question: number,
