@@ -43,7 +43,7 @@ pub(super) struct Faults {
     /// The same for each host whose store is failing.
     failing: BTreeMap<usize, Option<Duration>>,
     /// The same for stores that no longer fail or are linked again, while peers may not know: the news is
-    /// stuck on a slow path, or the node is frozen or has ended.
+    /// stuck on a slow or cut path, or the node is frozen or has ended.
     recovered: Vec<Duration>,
     full: BTreeSet<usize>,
     is_cut: bool,
@@ -241,7 +241,7 @@ impl Faults {
                 if is_failing {
                     self.failing.entry(host).or_insert(Some(due));
                 } else if let Some(due) = self.failing.remove(&host)
-                    && self.have_paths_changed
+                    && (self.have_paths_changed || self.is_cut)
                 {
                     self.recovered.extend(due);
                 }
