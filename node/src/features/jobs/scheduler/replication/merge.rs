@@ -47,7 +47,8 @@ pub(super) fn store_copy(
         let Some(content) = &content else {
             return Ok(Copied::LacksContent);
         };
-        if !limits.has_room_for_copy(ledger, Row::bytes_with(&record, content.bytes()))? {
+        let bytes = Row::bytes_with(&record, content.bytes());
+        if !limits.has_room_for_copy(ledger, &record, bytes)? {
             return Ok(Copied::NoRoom);
         }
     }

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use crate::features::jobs::config::DAY_MS;
 use crate::features::jobs::error::JobError;
+use crate::features::jobs::record::Record;
 use crate::features::jobs::scheduler::ledger::Ledger;
 use crate::features::jobs::scheduler::step::{BATCH_MAX, Phase};
 use crate::features::jobs::store::error::Result;
@@ -82,13 +83,32 @@ impl Limits {
     pub(crate) fn has_room_for_copy(
         &mut self,
         ledger: &mut Ledger<'_>,
+        record: &Record,
         bytes: u64,
     ) -> Result<bool> {
-        let has_room = self.make_room(ledger, bytes)?.is_none();
+        let has_room = self.make_room(ledger, bytes)?.is_none()
+            || self.makes_exception(ledger, record, bytes)?;
         if !has_room {
             self.refused_copy = Some(ledger.moment.now);
         }
         Ok(has_room)
+    }
+
+    /// A store that takes a schedule over must know its run, or the next run would overlap it. So the runs of
+    /// its schedules may take it to twice its limits.
+    fn makes_exception(&self, ledger: &Ledger<'_>, record: &Record, bytes: u64) -> Result<bool> {
+        let schedule = record
+            .run_of()
+            .map(|id| ledger.tables.row(id))
+            .transpose()?;
+        let open = ledger.tables.summary.open;
+        let half = Load {
+            jobs: (open.jobs + 1).div_ceil(2),
+            bytes: (open.bytes + bytes).div_ceil(2),
+        };
+        Ok(schedule.flatten().is_some()
+            && self.full_disk_bytes.is_none()
+            && exceeded(ledger, half, 0, 0).is_none())
     }
 
     /// Whether peers should choose this node for new copies. A tenth of the room stays for its own

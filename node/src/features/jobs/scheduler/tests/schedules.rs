@@ -248,12 +248,12 @@ fn a_schedule_is_not_handed_to_a_holder_that_had_no_room_for_its_run() {
     cluster.add_worker(3, 1);
 
     for node in &mut cluster.nodes[1..3] {
-        node.scheduler.config.count_max = tidings_bounds::Count::of::<1>();
+        node.scheduler.limits.full_disk_bytes = Some(u64::MAX);
     }
     cluster.pass(HOUR + MINUTE);
     assert_eq!(cluster.offers.len(), 1);
     for node in &mut cluster.nodes[1..3] {
-        node.scheduler.config = JobsConfig::default();
+        node.scheduler.limits.full_disk_bytes = None;
     }
     cluster.nodes[3].phase = Phase::HandingOver;
     cluster.run();
@@ -263,6 +263,27 @@ fn a_schedule_is_not_handed_to_a_holder_that_had_no_room_for_its_run() {
     cluster.pass(HOUR);
     assert_eq!(cluster.offers.len(), 1);
     assert_eq!(cluster.nodes[0].stats.runs_skipped, 1);
+}
+
+#[test]
+fn a_holder_at_its_limit_takes_the_run_of_its_schedule_so_that_none_overlaps_after_a_crash() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    cluster.receipt(0, hourly(""), Some(SCHEDULE));
+    cluster.link(0..3);
+    cluster.add_worker(0, 1);
+    cluster.nodes[1].scheduler.config.count_max = tidings_bounds::Count::of::<1>();
+    cluster.pass(HOUR + MINUTE);
+    assert_eq!(cluster.offers.len(), 1);
+
+    cluster.nodes[1].scheduler.config = JobsConfig {
+        takes_copies: false,
+        ..JobsConfig::default()
+    };
+    cluster.suspend(0);
+    cluster.pass(2 * HOLD);
+    cluster.pass(HOUR);
+    assert_eq!(cluster.nodes[1].stats.runs_skipped, 1);
 }
 
 #[test]
