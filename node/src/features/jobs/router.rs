@@ -276,13 +276,9 @@ impl Router {
         self.change(|state| connected.iter().for_each(|node| state.restart(node)));
     }
 
-    /// Whether a connected scheduler has yet to store an outcome of this node's workers.
     pub(super) fn has_unsettled_outcomes(&self) -> bool {
         let connected = self.connected();
-        let outcomes = &self.state.lock().workers.outcomes;
-        connected
-            .iter()
-            .any(|node| outcomes.for_scheduler(node).next().is_some())
+        self.state.lock().workers.outcomes.are_awaited(&connected)
     }
 
     /// Makes a change, and then sends everything that it has caused.

@@ -112,8 +112,19 @@ impl Outcomes {
         matches!(outcome, Outcome::Done(_)).then(|| outcome.clone())
     }
 
+    /// Whether one of the connected schedulers, which include this node's own, may still store an outcome.
+    /// Any peer may be the heir of an owner that has left, and its claim may be under way. A released job
+    /// needs no claim, because it runs again anyway.
+    pub(crate) fn are_awaited(&self, connected: &[NodeId]) -> bool {
+        self.by_job.values().any(|retained| {
+            let mut schedulers = retained.schedulers.iter();
+            schedulers.any(|(node, _)| connected.contains(node))
+                || connected.len() > 1 && retained.outcome != Outcome::Released
+        })
+    }
+
     /// Returns the reports of the outcomes that a scheduler waits for.
-    pub(crate) fn for_scheduler(&self, node: &NodeId) -> impl Iterator<Item = Report> {
+    pub(super) fn for_scheduler(&self, node: &NodeId) -> impl Iterator<Item = Report> {
         self.by_job.iter().filter_map(move |(id, retained)| {
             let (_, number) = retained
                 .schedulers

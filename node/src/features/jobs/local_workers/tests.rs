@@ -202,3 +202,26 @@ fn a_failure_is_kept_until_the_new_owner_has_stored_it() {
     );
     assert_eq!(outcome_after_confirmation(&heir), None);
 }
+
+#[test]
+fn an_answer_whose_owner_has_left_is_awaited_by_any_peer_until_an_heir_has_stored_it() {
+    let [me, heir] = ["me", "heir"].map(|name| name.parse::<NodeId>().unwrap());
+    let connected = [me, heir.clone()];
+    let mut workers = LocalWorkers::default();
+    let worker = workers.open(1);
+    for (job, outcome, is_awaited) in [
+        (1, Outcome::Released, false),
+        (2, Outcome::Done("result".into()), true),
+    ] {
+        workers.offer(Order::Offer, worker, job);
+        let ticket = workers.next(worker).unwrap();
+        workers.finish(ticket, outcome, Instant::now()).unwrap();
+        assert_eq!(workers.outcomes.are_awaited(&connected), is_awaited);
+    }
+    assert!(!workers.outcomes.are_awaited(&connected[..1]));
+
+    for order in [Order::Claim(id(2), 1), Order::Settled(id(2), 1)] {
+        workers.receive(&heir, order, Instant::now());
+    }
+    assert!(!workers.outcomes.are_awaited(&connected));
+}
