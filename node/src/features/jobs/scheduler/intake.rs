@@ -76,6 +76,9 @@ impl Intake {
         match *message {
             Replication::Seek(id) => self.searches.answer(ledger, node, id)?,
             Replication::Sought(id, found) => self.searches.record_answer(ledger, node, id, found),
+            Replication::Forget(tombstone) if tombstone.is_deletion => {
+                self.searches.record_deletion(ledger, tombstone)?
+            }
             Replication::Hello(_) => self.to_check.extend(self.unconfirmed.keys()),
             Replication::Copied(id, ..) if self.unconfirmed.contains_key(&id) => {
                 _ = self.to_check.insert(id)

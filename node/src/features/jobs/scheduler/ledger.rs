@@ -275,6 +275,7 @@ impl Ledger<'_> {
     }
 
     pub(super) fn owe_tombstone(&mut self, holder: &Holder, tombstone: Tombstone) -> Result<()> {
+        self.effects.commits = true;
         self.debts
             .push((holder.clone(), Debt::Tombstone(tombstone)));
         self.tables

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
 use crate::features::jobs::protocol::Replication;
+use crate::features::jobs::record::Tombstone;
 use crate::features::jobs::scheduler::ledger::Ledger;
 use crate::features::jobs::scheduler::peers::GREETING_WAIT;
 use crate::features::jobs::status::Holder;
@@ -170,6 +171,9 @@ impl KeySearches {
         node: &NodeId,
         id: JobId,
     ) -> Result<()> {
+        if let Some((deletion, seeker)) = ledger.deletion(id)?.zip(ledger.peers.holder(node)) {
+            ledger.owe_tombstone(&seeker, deletion)?;
+        }
         let found = duplicate(ledger, id)?;
         if let Some(search) = self.by_id.get_mut(&id).filter(|_| found.is_none()) {
             if ledger.me.node < *node {
@@ -183,6 +187,23 @@ impl KeySearches {
         }
         ledger.send(node, Replication::Sought(id, found));
         Ok(())
+    }
+
+    /// Keeps the tombstone of a deleted job if this node uses its key again. Otherwise a stale copy of that
+    /// job could replace the new one, and take it along when the tombstone arrives.
+    pub(super) fn record_deletion(
+        &self,
+        ledger: &mut Ledger<'_>,
+        deletion: Tombstone,
+    ) -> Result<()> {
+        let is_reused = match ledger.tables.row(deletion.id)? {
+            Some(row) => deletion.precedes(&row.record),
+            None => self.by_id.contains_key(&deletion.id),
+        };
+        match is_reused {
+            true => ledger.owe_tombstone(&ledger.me.clone(), deletion),
+            false => Ok(()),
+        }
     }
 }
 

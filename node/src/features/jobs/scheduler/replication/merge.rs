@@ -30,7 +30,6 @@ pub(super) fn store_copy(
         return Ok(Copied::NoRoom);
     }
     if let Some(tombstone) = find_tombstone(ledger, from, &record)? {
-        ledger.effects.commits = true;
         ledger.owe_tombstone(from, tombstone)?;
     }
     let tombstone = ledger.tables.tombstones.get(from.store, id)?;

@@ -79,9 +79,9 @@ fn an_owner_gets_its_job_back_after_a_deleted_job_with_the_same_key_has_displace
     cluster.receipt(2, job(), Some(KEY));
     cluster.isolate(1);
     cluster.change(2, KEY, JobAction::Delete);
-    cluster.link([0, 2]);
     cluster.pass(Duration::from_secs(1));
     assert!(!cluster.receipt(0, job(), Some(KEY)).is_duplicate);
+    cluster.link([0, 2]);
     let later = cluster.status(0, KEY);
 
     cluster.isolate(2);
@@ -92,6 +92,29 @@ fn an_owner_gets_its_job_back_after_a_deleted_job_with_the_same_key_has_displace
     assert_ne!(cluster.status(0, KEY), later);
     cluster.link([0, 2]);
     assert_eq!(cluster.status(0, KEY), later);
+}
+
+#[test]
+fn a_job_that_reuses_a_key_is_not_replaced_by_a_stale_copy_of_the_deleted_job() {
+    let mut cluster = Cluster::unlinked(4);
+    cluster.link([2, 3]);
+    cluster.receipt(3, job(), Some(KEY));
+    cluster.isolate(2);
+    cluster.change(3, KEY, JobAction::Delete);
+    cluster.nodes[3].scheduler.config.takes_copies = false;
+    cluster.link([0, 1, 3]);
+    cluster.pass(Duration::from_secs(1));
+    assert!(!cluster.receipt(0, job(), Some(KEY)).is_duplicate);
+    let later = cluster.status(0, KEY);
+
+    cluster.isolate(3);
+    cluster.link([0, 2]);
+    cluster.nodes[2].phase = Phase::HandingOver;
+    cluster.pass(2 * HOLD);
+    cluster.link(0..4);
+    for node in [0, 1] {
+        assert_eq!(cluster.status(node, KEY), later);
+    }
 }
 
 #[test]
