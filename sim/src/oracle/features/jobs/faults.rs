@@ -42,8 +42,8 @@ pub(super) struct Faults {
     absences: BTreeMap<(usize, usize), Option<Duration>>,
     /// The same for each host whose store is failing.
     failing: BTreeMap<usize, Option<Duration>>,
-    /// The same for stores that no longer fail or are linked again, while peers may not know: the news is
-    /// stuck on a slow or cut path, or the node is frozen or has ended.
+    /// The same for stores that no longer fail, are linked again or have handed over, while peers may not
+    /// know: the news is stuck on a slow or cut path, or the node is frozen or has ended.
     recovered: Vec<Duration>,
     full: BTreeSet<usize>,
     is_cut: bool,
@@ -134,8 +134,11 @@ impl Faults {
         let retired: Vec<_> = (0..self.hosts)
             .filter(|host| self.is_retired(*host, truth))
             .collect();
-        self.absences
-            .retain(|(_, absent), _| !retired.contains(absent));
+        let ended = self
+            .absences
+            .extract_if(.., |(_, absent), _| retired.contains(absent));
+        self.recovered
+            .extend(ended.filter_map(|(_, due)| due.filter(|_| self.is_cut)));
         for due in self.absences.values_mut().chain(self.failing.values_mut()) {
             self.outages.extend(due.take_if(|due| *due <= now));
         }
