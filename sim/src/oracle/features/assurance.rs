@@ -4,7 +4,9 @@ use tidings::MemberId;
 use tidings::assured::Outcome;
 use tidings::view::Incarnation;
 
-use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
+use crate::journal::{
+    GroundTruth, LinkEnd, Oracle, Phase, SessionNumber, SessionState, TraceEvent,
+};
 
 /// The publisher of an assured message receives true outcomes.
 ///
@@ -20,8 +22,9 @@ use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, Tr
 /// - *Node lost*: the publisher's node declared the member's node dead.
 /// - *Timed out*: the timeout is over.
 ///
-/// While nothing goes wrong, no message times out and no node is lost. No membership
-/// receives a message twice, and a session receives a publisher's messages in order.
+/// While nothing goes wrong, no message times out and no node is lost. A link that a Byzantine member
+/// relays stalls when that member is caught. No membership receives a message twice, and a session
+/// receives a publisher's messages in order.
 #[derive(Debug, Default)]
 pub struct Assurance {
     messages: BTreeMap<(SessionNumber, u64), Message>,
@@ -37,6 +40,8 @@ pub struct Assurance {
     frozen: BTreeMap<usize, u64>,
     /// The hosts that have begun to leave, and have not started again.
     leaving: BTreeSet<usize>,
+    /// The pairs of hosts whose link a Byzantine member has relayed in the quiet phase.
+    via_liar: BTreeSet<(usize, usize)>,
 }
 
 #[derive(Debug)]
@@ -118,6 +123,19 @@ impl Oracle for Assurance {
             } => return self.check_resolved((*session, *number), outcomes, *took_ms, truth),
             _ => {}
         }
+        Ok(())
+    }
+
+    fn check_links(
+        &mut self,
+        _: usize,
+        links: &[LinkEnd],
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let relayed = links
+            .iter()
+            .filter(|link| link.is_via_liar && truth.phase == Phase::Quiet);
+        self.via_liar.extend(relayed.map(|link| (link.on, link.to)));
         Ok(())
     }
 
@@ -252,6 +270,7 @@ impl Assurance {
             Outcome::Died if !is_open => Ok(()),
             Outcome::Died => Err("its session is open"),
             Outcome::NodeLost | Outcome::TimedOut if is_local => Err("it is on the same node"),
+            Outcome::TimedOut if self.via_liar.contains(&(publisher.host, receiver.host)) => Ok(()),
             Outcome::NodeLost | Outcome::TimedOut if message.phase == Phase::Quiet && is_open => {
                 Err("nothing went wrong")
             }
