@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use tidings::view::Incarnation;
@@ -20,6 +21,8 @@ pub struct Changes {
     any_gone: bool,
     /// Since when the first host has shown the second as down.
     down_since: BTreeMap<(usize, usize), Duration>,
+    /// The beginning and the end of the last absence. It goes on if the node has had no time to answer.
+    last_absence: BTreeMap<(usize, usize), Range<Duration>>,
 }
 
 #[derive(Debug)]
@@ -34,6 +37,8 @@ struct Listener {
 
 /// How long a replica waits for an unreachable node before it notifies its listeners of everything.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
+/// The time in which a replica asks a node that has returned, and waits for its answer.
+const ANSWER_MAX: Duration = Duration::from_secs(11);
 
 impl Oracle for Changes {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
@@ -41,9 +46,16 @@ impl Oracle for Changes {
         self.any_gone |= self.down_since.values().any(is_given_up);
         match event {
             TraceEvent::NodeDown { on, host, .. } => {
-                _ = self.down_since.insert((*on, *host), truth.at)
+                let last = self.last_absence.get(&(*on, *host));
+                let unanswered = last.filter(|last| truth.at < last.end + ANSWER_MAX);
+                let since = unanswered.map_or(truth.at, |last| last.start);
+                self.down_since.insert((*on, *host), since);
             }
-            TraceEvent::NodeUp { on, host, .. } => _ = self.down_since.remove(&(*on, *host)),
+            TraceEvent::NodeUp { on, host, .. } => {
+                if let Some(since) = self.down_since.remove(&(*on, *host)) {
+                    self.last_absence.insert((*on, *host), since..truth.at);
+                }
+            }
             TraceEvent::Listening { listener, host } => {
                 if let Some(incarnation) = truth.hosts[*host].running {
                     let state = Listener {
