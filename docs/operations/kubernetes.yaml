@@ -97,7 +97,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: tidings
-          image: registry.example/tidings:0.5.0
+          image: registry.example/tidings:0.6.0
           command: [tidings]
           args: [run, --config, /etc/tidings/tidings.toml]
           securityContext:
