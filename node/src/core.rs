@@ -16,6 +16,5 @@ pub(crate) mod message;
 pub(crate) mod pattern_tree;
 pub(crate) mod questions;
 pub(crate) mod registry;
-pub(crate) mod release_0_4;
 pub(crate) mod routing;
 pub(crate) mod stats;

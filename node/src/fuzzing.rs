@@ -4,8 +4,6 @@ use bytes::Bytes;
 
 use crate::core::broker::envelope;
 use crate::core::broker::envelope::Envelope;
-use crate::core::questions::encode_into;
-use crate::core::release_0_4::wire;
 #[cfg(feature = "jobs")]
 pub use crate::features::jobs::fuzzing::job_frame;
 
@@ -13,16 +11,9 @@ pub use crate::features::jobs::fuzzing::job_frame;
 #[path = "../../tests/fuzz/mutations.rs"]
 mod mutations;
 
-/// Decodes the body of a frame. A message or announcement that can be decoded has to survive another
-/// encoding and decoding unchanged.
+/// Decodes the body of a frame. A message that can be decoded has to survive another encoding and
+/// decoding unchanged.
 pub fn envelope(body: &[u8]) {
-    if let Ok(announced) = wire::decode(body) {
-        let mut again = wire::HEADER.to_vec();
-        announced
-            .iter()
-            .for_each(|subscription| encode_into(subscription, &mut again));
-        assert_eq!(wire::decode(&again), Ok(announced));
-    }
     let from = "n1".parse().ok();
     let (body, [first_scope, second_scope]) = (Bytes::copy_from_slice(body), &mut [None, None]);
     let Ok(read) = envelope::decode(&body, from.as_ref(), first_scope) else {

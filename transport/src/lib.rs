@@ -70,7 +70,6 @@ pub use stats::Stats;
 pub use tcp_path::TcpPath;
 pub use transport::{StartError, Transport};
 pub use violation::Violation;
-pub use wire::CHANGES_VERSION;
 pub use wire::LinkNumber;
 pub use wire::close_code::CloseCode;
 pub use wire::control::Credit;

@@ -31,7 +31,6 @@ use crate::control::gossip_queue::GossipQueue;
 use crate::control::questions::Questions;
 use crate::peer::path::PacketCounts;
 use crate::socket::Hop;
-use crate::wire::CHANGES_VERSION;
 use crate::wire::control::Hello;
 use crate::wire::inquiry::{self, Inquiry};
 use crate::wire::relay::Token;
@@ -60,8 +59,6 @@ pub(crate) struct Link {
     pub(crate) unconfirmed_bytes: AtomicUsize,
     /// The questions that the two ends ask each other.
     pub(crate) questions: Arc<Questions>,
-    /// Whether the link has change streams.
-    pub(crate) has_changes: bool,
     /// The number of the peer's last change that has taken effect here. `None` once no more can come.
     pub(crate) changes_applied: watch::Sender<Option<u64>>,
     /// Tells the writer of this node's changes that the peer waits for them.
@@ -85,7 +82,6 @@ impl Link {
         (path, remote): (LinkPath, SocketAddr),
     ) -> Self {
         let is_hop = !matches!(path, LinkPath::Relay(_));
-        let has_changes = hello.version >= CHANGES_VERSION;
         Self {
             hop: is_hop.then(|| hop(&connection)).flatten(),
             path,
@@ -99,8 +95,7 @@ impl Link {
             confirmations: Confirmations::default(),
             unconfirmed_bytes: AtomicUsize::new(0),
             questions: Arc::default(),
-            has_changes,
-            changes_applied: watch::Sender::new(has_changes.then_some(0)),
+            changes_applied: watch::Sender::new(Some(0)),
             needs_changes: Notify::new(),
             lanes: hello.lanes,
             lanes_opened: AtomicU16::new(0),

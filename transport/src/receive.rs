@@ -102,6 +102,7 @@ pub trait Receive: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
-    /// Learns that a link without change streams has come up, before anything is read from it.
+    /// Is never called. It remains so that implementations for release 0.5 still compile.
+    #[doc(hidden)]
     fn older_link(&self) {}
 }

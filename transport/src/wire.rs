@@ -52,7 +52,5 @@ impl fmt::Display for LinkNumber {
 
 /// The highest number of lanes that a node can open to a peer.
 pub(crate) const LANES_MAX: u8 = 16;
-/// The first protocol version with change streams.
-pub const CHANGES_VERSION: u16 = 12;
 /// The bytes of a change stream that may be in flight, besides its last message.
 pub(crate) const CHANGE_WINDOW_BYTES: usize = 256 << 10;

@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::Scope;
 use tidings_transport::Peer;
@@ -38,8 +37,6 @@ use crate::core::mailbox::Subscriber;
 use crate::core::message::Message;
 use crate::core::message::batch::Batch;
 use crate::core::registry::SessionId;
-use crate::core::release_0_4::announcer::{Announcer, Progress};
-use crate::core::release_0_4::early_routes::EarlyRoutes;
 use crate::core::routing::inbox_locations::InboxLocations;
 use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::queue_groups::ChosenPeers;
@@ -60,10 +57,8 @@ pub(crate) struct Broker {
     pub(crate) mailboxes: Mailboxes,
     /// The number of the last change of a subscription. Frames that are sent for any session follow it.
     last_change: AtomicU64,
-    pub(crate) announcer: Arc<Announcer>,
-    pub(crate) early_routes: Arc<EarlyRoutes>,
-    /// The announcements ahead of the messages that this node passes on.
-    passing_on: Mutex<Progress>,
+    /// The largest window that each publisher gets to each peer.
+    window_bytes: usize,
     /// The nodes on which the reply inboxes of other nodes live.
     inbox_locations: InboxLocations,
     /// The peers that have sent a request, so that an answer reaches them before the view shows
@@ -91,14 +86,11 @@ impl Broker {
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<SessionTask>) {
         let counters = Arc::<Counters>::default();
         let (mailboxes, session_tasks) = Mailboxes::new(Arc::clone(&counters));
-        let scopes = Arc::<Scopes>::default();
         let broker = Self {
             node,
             last_change: AtomicU64::new(0),
-            announcer: Arc::new(Announcer::new(Arc::clone(&counters))),
-            early_routes: Arc::new(EarlyRoutes::new(Arc::clone(&scopes), window_bytes)),
-            passing_on: Mutex::default(),
-            scopes,
+            window_bytes,
+            scopes: Arc::default(),
             remotes: papaya::HashMap::new(),
             counters,
             credit_gate: Arc::new(credit_gate),
@@ -138,16 +130,22 @@ impl Broker {
             .is_some_and(|peer| peer.incarnation == incarnation)
     }
 
+    pub(crate) fn add_peer(&self, peer: Arc<Peer>, incarnation: Incarnation) {
+        let remote = Arc::new(PeerHandle::new(peer, incarnation, self.window_bytes));
+        self.remotes.pin().insert(remote.node.clone(), remote);
+    }
+
     pub(crate) fn forget_peer(&self, node: &NodeId) {
         let guard = self.remotes.guard();
-        self.remotes.remove(node, &guard);
+        if let Some(remote) = self.remotes.remove(node, &guard) {
+            remote.record_gone();
+        }
         // Otherwise the map frees its large handles only once this thread has removed 32 of them.
         papaya::Guard::flush(&guard);
         self.askers.pin().retain(|_, peer| !peer.has_departed());
     }
 
     pub(crate) fn forget_publisher(&self, session: SessionId) {
-        self.announcer.forget(session);
         for remote in self.remotes.pin().values() {
             remote.forget_publisher(session);
         }
@@ -238,7 +236,6 @@ impl Broker {
         batch: &'a Batch<'a>,
     ) -> Outgoing<'a> {
         Outgoing {
-            announcer: &self.announcer,
             publisher,
             recipients,
             scope: &routes.scope,

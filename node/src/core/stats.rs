@@ -108,9 +108,9 @@ stats! {
     spans_dropped,
     /// Frames from peers that were not valid messages.
     dropped_malformed,
-    /// Frames that told a peer of new subscriptions ahead of a message. They do not count as messages.
+    /// Always 0. It remains for programs that were written for earlier releases.
     announcements_sent,
-    /// Frames in which peers told this node of new subscriptions.
+    /// Always 0, like `announcements_sent`.
     announcements_received,
 }
 

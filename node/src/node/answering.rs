@@ -5,9 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::View;
 use tidings_transport::Answering;
@@ -15,7 +12,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use crate::core::questions::{Body, NotUnderstood, NotYet, Yes};
-use crate::core::release_0_4::takeover::{RoutesQuery, VersionQuery};
 use crate::features::agents::wire::{AgentsQuery, AgentsReply};
 use crate::features::calls::wire::{Answer, LongCall, PullPart, PushPart, Query};
 use crate::features::changes::recall::ChangesQuery;
@@ -40,15 +36,10 @@ pub(super) struct PeerQuestion {
 struct RoutesQuestion {
     node: NodeId,
     incarnation: Incarnation,
-    awaited: Awaited,
+    /// The number of the change that the node waits for.
+    change: u64,
     until: Instant,
     answering: Answering,
-}
-
-enum Awaited {
-    Change(u64),
-    /// A version of the gossip state, for a node of release 0.4.
-    Version(u64),
 }
 
 /// A question whose answer takes time on a node with many members or sessions.
@@ -61,8 +52,6 @@ enum Search {
 /// allows only a few open questions.
 struct OpenQuestions {
     routes: Vec<RoutesQuestion>,
-    /// Each answers its question once the gossip state is written.
-    versions: FuturesUnordered<BoxFuture<'static, ()>>,
     searches: VecDeque<(Search, Answering)>,
     /// Questions about streams, which another task answers.
     streams: mpsc::UnboundedSender<StreamQuestion>,
@@ -77,7 +66,6 @@ pub(super) async fn answer(
     let mut views = sessions.membership.views();
     let mut open = OpenQuestions {
         routes: Vec::new(),
-        versions: FuturesUnordered::new(),
         searches: VecDeque::new(),
         streams,
     };
@@ -90,7 +78,6 @@ pub(super) async fn answer(
                 Some(question) => open.accept(question, &sessions),
                 None => return,
             },
-            Some(()) = open.versions.next() => {}
             Ok(()) = views.changed(), if !open.routes.is_empty() => {}
             () = sleep_until(until.unwrap_or(rest_until)), if until.is_some() => {}
             () = sleep_until(rest_until), if has_searches => {
@@ -135,20 +122,14 @@ impl OpenQuestions {
             offer,
             answering,
         };
-        let change = || ChangeQuery::decode(&question).map(|it| Awaited::Change(it.number));
-        let version = || RoutesQuery::decode(&question).map(|it| Awaited::Version(it.version));
-        let reply = if let Some(awaited) = change().or_else(version) {
+        let reply = if let Some(ChangeQuery { number }) = Body::decode(&question) {
             return self.routes.push(RoutesQuestion {
                 node,
                 incarnation,
-                awaited,
+                change: number,
                 until: Instant::now() + PATIENCE,
                 answering,
             });
-        } else if let Some(VersionQuery) = Body::decode(&question) {
-            let reply = VersionQuery::reply(&sessions.membership);
-            let answer = async { answering.answer(reply.await.unwrap_or_default()) };
-            return self.versions.push(Box::pin(answer));
         } else if let Some(query) = TopicQuery::decode(&question) {
             return self.searches.push_back((Search::Topic(query), answering));
         } else if let Some(query) = AgentsQuery::decode(&question) {
@@ -218,18 +199,13 @@ impl Search {
 }
 
 impl RoutesQuestion {
-    /// Returns whether the routes here include the awaited state. They change before the view does.
+    /// Returns whether the routes here include the awaited change. They change before the view does.
     fn is_met(&self, view: &View) -> bool {
-        match self.awaited {
-            Awaited::Change(number) => {
-                view.last_change(&self.node, self.incarnation) >= Some(number)
-            }
-            Awaited::Version(version) => view.has(&self.node, self.incarnation, version),
-        }
+        view.last_change(&self.node, self.incarnation) >= Some(self.change)
     }
 }
 
-/// How long to wait for the state before answering that it is not here yet.
+/// How long to wait for the change before answering that it is not here yet.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// After a search, the task rests this many times as long as the search took.
 const REST: u32 = 9;
@@ -253,7 +229,7 @@ mod tests {
 
     #[test]
     fn questions_about_views_and_changes_are_encoded_as_documented() {
-        assert_encoding(RoutesQuery { version: 300 }, &[&[0, 0xac, 2]]);
+        assert_encoding(ChangeQuery { number: 300 }, &[&[14, 0xac, 2]]);
         assert_encoding(NotUnderstood, &[&[0]]);
         assert_encoding(Yes, &[&[1]]);
         assert_encoding(NotYet, &[&[2]]);
@@ -318,8 +294,8 @@ mod tests {
 
     #[test]
     fn malformed_bodies_and_those_of_other_kinds_are_not_decoded() {
-        for bytes in [&[][..], &[9], &[0], &[0, 1, 1], &[1, 1]] {
-            assert!(RoutesQuery::decode(bytes).is_none(), "{bytes:?}");
+        for bytes in [&[][..], &[9], &[14], &[14, 1, 1], &[1, 1]] {
+            assert!(ChangeQuery::decode(bytes).is_none(), "{bytes:?}");
         }
         let without_scope = [1, 0, 1, b'a'];
         assert!(TopicQuery::decode(&without_scope).is_none());

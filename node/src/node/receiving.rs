@@ -19,7 +19,6 @@ use crate::core::broker::envelope::Recipients;
 use crate::core::broker::parcels::Burst;
 use crate::core::broker::receipt::{Dispatch, Receipt};
 use crate::core::message::batch::BATCH_DELIVERIES_MAX;
-use crate::core::release_0_4::wire::is_announcement;
 use crate::core::routing::routes::Routes;
 use crate::features::last_values::life::Life;
 use crate::features::{Features, changes, frame_marks};
@@ -127,13 +126,8 @@ impl Receive for Receiver {
         while deliveries < BATCH_DELIVERIES_MAX
             && let Some(frame) = frames.next()
         {
-            if is_announcement(frame) {
-                let routes = self.broker.take_announcement(from, incarnation, frame)?;
-                deliveries += routes * ROUTE_DELIVERIES;
-                continue;
-            }
             if frame.starts_with(&frame_marks::JOBS) {
-                // Only a peer of release 0.4 sends such a frame to a node without jobs.
+                // Peers send no such frame to a node without jobs.
                 #[cfg(feature = "jobs")]
                 self.features.jobs.receive(from, incarnation, frame)?;
                 deliveries += JOB_FRAME_DELIVERIES;
@@ -154,8 +148,8 @@ impl Receive for Receiver {
         Some(Box::pin(self.broker.credit_gate.room(from.name())?))
     }
 
-    fn credit(&self, from: &Arc<Peer>, incarnation: Incarnation, credit: Credit) {
-        self.broker.take_credit(from, incarnation, credit);
+    fn credit(&self, from: &Arc<Peer>, _: Incarnation, credit: Credit) {
+        self.broker.take_credit(from, credit);
     }
 
     fn question(
@@ -208,18 +202,7 @@ impl Receive for Receiver {
             Some(Box::new(OutgoingChanges(writer)) as _)
         })
     }
-
-    fn older_link(&self) {
-        self.broker.announcer.activate(|| {
-            let sessions = self.sessions.get().and_then(Weak::upgrade);
-            for session in sessions.iter().flat_map(|sessions| sessions.open.all()) {
-                session.announce_subscriptions();
-            }
-        });
-    }
 }
 
-/// Adding a route takes about as long as this many deliveries.
-const ROUTE_DELIVERIES: usize = 32;
 /// A frame about jobs takes about as long as this many deliveries.
 const JOB_FRAME_DELIVERIES: usize = 1_024;

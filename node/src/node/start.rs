@@ -316,7 +316,6 @@ impl Network<'_> {
             self.token.clone(),
         )
         .await?;
-        broker.early_routes.views.get_or_init(|| membership.views());
         if let Some(transport) = &transport {
             membership.attach_links(wiring::PeerLinks {
                 transport: transport.clone(),

@@ -14,7 +14,6 @@ use crate::core::broker::mailboxes::SessionTask;
 use crate::core::flow::credit_gate::Withholding;
 use crate::core::questions::long_polls;
 use crate::core::questions::long_polls::LongPoll;
-use crate::core::release_0_4::takeover::GossipTakeover;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::router::Inputs;
 use crate::features::streams::serving;
@@ -96,15 +95,6 @@ impl Node {
             membership.clone(),
         ));
         self.spawn(Arc::clone(&features.barriers).run(membership.clone(), transport.clone()));
-        let takeover = GossipTakeover {
-            announcer: Arc::clone(&sessions.broker.announcer),
-            early_routes: Arc::clone(&sessions.broker.early_routes),
-            membership: membership.clone(),
-            transport: transport.clone(),
-            interval: self.config().gossip.interval.get(),
-            hold: self.config().links.hold.get(),
-        };
-        self.spawn(takeover.run());
         self.spawn(wiring::watch_draining(Arc::clone(sessions)));
         self.spawn(wiring::report_gaps(transport.clone(), membership.clone()));
     }

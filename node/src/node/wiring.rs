@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidings_identity::{NodeId, NodeRun, Signer, Trust};
 use tidings_membership::{
-    Credentials, Delivery, Event, EventSink, Handover, Inbound, Links, MemberId, Membership,
-    Pattern, Pipe, Receiving, Scope,
+    Credentials, Delivery, Event, EventSink, Handover, Inbound, Links, Membership, Pattern, Pipe,
+    Receiving, Scope,
 };
-use tidings_transport::{CHANGES_VERSION, Direction, GossipReceiver, Gossiped, Net, Transport};
+use tidings_transport::{Direction, GossipReceiver, Gossiped, Net, Transport};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -159,17 +159,14 @@ pub(crate) fn events(
                     let node = &run.node;
                     info!(%node, incarnation = %run.incarnation, addr = %run.addr, "node is up");
                     transport.keep(&run);
-                    let peer = transport.peer(node);
                     // Removes the members of an earlier run of the peer first.
                     pending.apply(&broker);
-                    let remote = broker.early_routes.node_up(&peer, run.incarnation);
-                    broker.remotes.pin().insert(run.node, remote);
+                    broker.add_peer(transport.peer(node), run.incarnation);
                 }
                 Event::NodeDown { run, left } => {
                     let (node, incarnation) = (&run.node, run.incarnation);
                     pending.apply(&broker);
                     let was_held = broker.remote(node).is_none();
-                    broker.early_routes.node_down(node, incarnation);
                     broker.forget_peer(node);
                     assured.node_lost(node, incarnation);
                     if left {
@@ -191,25 +188,20 @@ pub(crate) fn events(
                     scope,
                     pattern,
                     node,
-                    member,
                     queue,
                     ..
                 } => {
                     if let Some(remote) = pending.peer(&broker, &node) {
                         pending.add(scope, pattern, RouteChange::AddRemote(remote, queue));
-                        pending.supersede(member);
                     }
                 }
                 Event::Left {
                     scope,
                     pattern,
                     node,
-                    member,
                     queue,
                     ..
                 } => {
-                    pending.peer(&broker, &node);
-                    pending.supersede(member);
                     pending.add(scope, pattern, RouteChange::RemoveRemote(node, queue));
                 }
                 // Other events concern neither links nor routes.
@@ -272,8 +264,6 @@ struct PendingRouteChanges {
     by_scope: BTreeMap<Scope, Vec<(Pattern, RouteChange)>>,
     /// The peer of the latest change.
     peer: Option<Arc<PeerHandle>>,
-    /// The members of release 0.4 that have joined or left, and so need no early routes afterwards.
-    members: Vec<(NodeId, MemberId)>,
 }
 
 impl PendingRouteChanges {
@@ -282,16 +272,6 @@ impl PendingRouteChanges {
             self.peer = broker.routed_peer(node);
         }
         self.peer.clone()
-    }
-
-    /// Notes a member of the [latest peer](Self::peer).
-    fn supersede(&mut self, member: MemberId) {
-        let older = self
-            .peer
-            .as_ref()
-            .filter(|it| it.peer.version() < CHANGES_VERSION);
-        self.members
-            .extend(older.map(|it| (it.node.clone(), member)));
     }
 
     fn add(&mut self, scope: Scope, pattern: Pattern, change: RouteChange) {
@@ -305,9 +285,6 @@ impl PendingRouteChanges {
         self.peer = None;
         for (scope, changes) in std::mem::take(&mut self.by_scope) {
             broker.routes(&scope).change_all(changes);
-        }
-        for (node, member) in self.members.drain(..) {
-            broker.early_routes.supersede(&node, member);
         }
     }
 }

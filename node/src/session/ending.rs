@@ -134,10 +134,6 @@ impl SessionState {
             return;
         }
         self.withdraw_routes(&Vec::from_iter(&memberships));
-        self.node
-            .broker
-            .announcer
-            .remove(self.id, memberships.keys().copied());
         self.hand_over(&undelivered);
         self.node.membership.leave_many(self.named(memberships));
         self.node
@@ -174,10 +170,6 @@ impl SessionState {
             self.withdraw_routes(some);
             yield_now().await;
         }
-        self.node
-            .broker
-            .announcer
-            .remove(self.id, memberships.keys().copied());
         self.hand_over_all(undelivered).await;
         let memberships = self.named(memberships);
         self.node.membership.leave_all(memberships).await;

@@ -19,7 +19,6 @@ use super::{
 use crate::core::access::permissions::Denied;
 use crate::core::mailbox::Subscriber;
 use crate::core::message::Message;
-use crate::core::release_0_4::wire::Announced;
 use crate::core::routing::inbox_locations::is_private;
 use crate::core::routing::route::RouteChange;
 use crate::features::changes::position::Position;
@@ -300,11 +299,6 @@ impl SessionState {
         if joined.iter().any(Result::is_ok) {
             self.record_change();
         }
-        let made = shown
-            .iter()
-            .zip(&joined)
-            .filter(|(_, joined)| joined.is_ok());
-        self.announce(made.map(|((pattern, member), _)| (*member, pattern, queue)));
         let private = private.into_iter().map(|admitted| (admitted, Ok(())));
         let (mut refused, mut errors) = (Vec::new(), BTreeMap::new());
         for ((pattern, member), joined) in private.chain(shown.into_iter().zip(joined)) {
@@ -408,7 +402,6 @@ impl SessionState {
         let profile = self.profile(&subscriptions, member)?;
         let subscribed = subscriptions.made.remove(&member)?;
         subscriptions.metadata.remove(&member);
-        self.node.broker.announcer.remove(self.id, [member]);
         let (scope, share) = (&self.routes.scope, &mut subscriptions.share);
         share.give_back(scope, &subscribed.pattern, &profile);
         Some(subscribed)
@@ -442,34 +435,6 @@ impl SessionState {
         let number = self.node.membership.last_change();
         self.last_change.fetch_max(number, Release);
         self.node.broker.record_change(number);
-    }
-
-    /// Gives all memberships to the announcer, because a peer of release 0.4 has appeared.
-    pub(crate) fn announce_subscriptions(&self) {
-        let subscriptions = self.subscriptions.lock();
-        let made = subscriptions.made.iter();
-        let made = made.map(|(member, it)| (*member, &it.pattern, it.queue.as_ref()));
-        let mut shown: Vec<_> = made
-            .filter(|(_, it, queue)| !is_private(it, *queue))
-            .collect();
-        shown.sort_unstable_by_key(|(member, ..)| *member);
-        self.announce(shown.into_iter());
-    }
-
-    fn announce<'a>(
-        &self,
-        memberships: impl Iterator<Item = (MemberId, &'a Pattern, Option<&'a QueueGroup>)>,
-    ) {
-        let announcer = &self.node.broker.announcer;
-        for (member, pattern, queue) in memberships.take_while(|_| announcer.is_active()) {
-            let announced = Announced {
-                member,
-                scope: self.routes.scope.clone(),
-                pattern: pattern.clone(),
-                queue: queue.cloned(),
-            };
-            announcer.add(self.id, announced);
-        }
     }
 
     fn profile(&self, subscriptions: &Subscriptions, member: MemberId) -> Option<Profile> {

@@ -52,10 +52,10 @@ impl Oracle for Accounting {
             ));
         }
         let taken = frames_taken(stats);
-        if taken > frames_handed_over(stats) {
+        if taken > stats.sent_remote {
             return Err(format!(
                 "accounting: host {host} handed over {} frames, but {taken} were sent or dropped",
-                frames_handed_over(stats)
+                stats.sent_remote
             ));
         }
         Ok(())
@@ -104,8 +104,8 @@ impl Oracle for Accounting {
             return Ok(());
         }
         let sum = |count: fn(&Stats) -> u64| self.counted.values().map(count).sum::<u64>();
-        let sent = sum(frames_handed_over);
-        let received = sum(|stats| stats.received + stats.announcements_received);
+        let sent = sum(|stats| stats.sent_remote);
+        let received = sum(|stats| stats.received);
         let dropped = sum(dropped_between);
         if sent != received + dropped {
             return Err(format!(
@@ -147,10 +147,6 @@ fn dropped_local(stats: &Stats) -> u64 {
         + stats.dropped_slow_subscriber
         + stats.dropped_session_ended
         + stats.handed_over
-}
-
-fn frames_handed_over(stats: &Stats) -> u64 {
-    stats.sent_remote + stats.announcements_sent
 }
 
 /// Returns the frames that no longer wait.

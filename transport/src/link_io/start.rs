@@ -19,17 +19,12 @@ pub(crate) fn start_link_tasks(
 ) {
     let (link, links) = (reader.link.clone(), reader.links.clone());
     let tasks = &links.tasks;
-    if !link.has_changes {
-        reader.receiver.older_link();
-    }
     let control_writer = write_control(link.clone(), links.clone(), send);
     spawn_writer(tasks, &link, control_writer);
     spawn_writer(tasks, &link, open_lanes(link.clone(), links.clone()));
     tasks.spawn(reader.clone().read_control(receive));
-    if link.has_changes {
-        tasks.spawn(reader.clone().follow_changes());
-        tasks.spawn(reader.clone().accept_followers());
-    }
+    tasks.spawn(reader.clone().follow_changes());
+    tasks.spawn(reader.clone().accept_followers());
     tasks.spawn(accept_lanes(reader));
     tasks.spawn(supervise(link, guard, links.options.udp));
 }

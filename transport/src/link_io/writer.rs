@@ -110,7 +110,7 @@ async fn begin_lane(link: &Link, links: &Links, number: u8) -> Result<Unfinished
     let (header, repeated) = {
         let mut queue = lane.queue.lock();
         let header = queue.attach(link.number, number, bytes_max);
-        queue.reported_change = if link.has_changes { 0 } else { u64::MAX };
+        queue.reported_change = 0;
         (header, queue.taken - header.first)
     };
     links.counters.frames_resent.fetch_add(repeated, Relaxed);

@@ -86,7 +86,7 @@ pub(crate) enum ControlError {
     /// Both nodes log this text, so it does not say "this node".
     #[error(
         "a node of protocol version {0} cannot link with one of version {VERSION}: \
-         upgrade nodes of release 0.3 or older through release 0.4"
+         upgrade nodes of release 0.4 or older through release 0.5"
     )]
     TooOld(u16),
     #[error(
@@ -242,8 +242,8 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 
 /// The newest protocol version that this node speaks.
 pub(crate) const VERSION: u16 = 12;
-/// The oldest protocol version that this node still speaks: that of release 0.4.
-const OLDEST: u16 = 11;
+/// The oldest protocol version that this node still speaks: that of release 0.5.
+const OLDEST: u16 = 12;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.
 pub(crate) const KIND_BYTES: usize = 1;
 /// The bytes that encoding adds to a question or an answer, without the length.

@@ -202,12 +202,12 @@ async fn node_that_skips_a_release_learns_how_to_upgrade() {
     let raw = Raw::new(&cluster, Some(&cluster.certificate("b")), "tidings/1");
     let connection = raw.connect(&a).await.unwrap();
     let (mut send, _receive) = connection.open_bi().await.unwrap();
-    let hello_of_version_10 = [0, 0, 0, 3, 1, 0, 10];
-    send.write_all(&hello_of_version_10).await.unwrap();
+    let hello_of_version_11 = [0, 0, 0, 3, 1, 0, 11];
+    send.write_all(&hello_of_version_11).await.unwrap();
     // The old node logs this text.
     let reason = connection.closed().await.to_string();
-    assert!(reason.ends_with("through release 0.4 (code 5)"), "{reason}");
-    assert_eq!(log.lines_with("through release 0.4"), 1);
+    assert!(reason.ends_with("through release 0.5 (code 5)"), "{reason}");
+    assert_eq!(log.lines_with("through release 0.5"), 1);
 }
 
 #[tokio::test]
@@ -223,7 +223,7 @@ async fn nonsense_on_the_control_stream_closes_that_connection_only() {
         &[0, 0, 0, 1, 9],                    // an unknown kind
         &[0, 0, 0, 1, 2],                    // Ready before Hello
         &[0, 0, 0, 1, 1],                    // a Hello without a version
-        &[0, 0, 0, 7, 1, 0, 11, 9, 9, 9, 9], // a Hello that cannot be decoded
+        &[0, 0, 0, 7, 1, 0, 12, 9, 9, 9, 9], // a Hello that cannot be decoded
     ];
     for (n, violation) in (1..).zip(violations) {
         assert_eq!(raw.send(&a, violation).await, Some(CloseCode::Violation));

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_identity::NodeId;
 use tidings_membership::{QueueGroup, Scope};
-use tidings_transport::Frame;
 
 use super::envelope::{Origin, PASSED_ON, Recipients};
 use super::mailboxes::{Arrival, ignore};
@@ -220,12 +219,7 @@ impl Broker {
         let origin = Origin::passing_on(publisher);
         let frame = envelope::encode(origin, None, recipients, scope, inbox_location, message);
         self.counters.traffic().sent_remote.add(1);
-        let send = |frame: &Frame| remote.peer.send(PASSED_ON, frame).map(drop);
         self.order_after_all_changes(&remote.peer, PASSED_ON);
-        let mut progress = self.passing_on.lock();
-        let announced = self
-            .announcer
-            .announce_all(&remote.peer, &mut progress, send);
-        announced.and_then(|()| send(&frame)).is_ok()
+        remote.peer.send(PASSED_ON, &frame).is_ok()
     }
 }

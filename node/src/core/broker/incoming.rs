@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use tidings_identity::Incarnation;
 use tidings_membership::{QueueGroup, Scope};
-use tidings_transport::{CHANGES_VERSION, Credit, Peer, Violation};
+use tidings_transport::{Credit, Peer, Violation};
 
 use super::batch_limit::BatchLimit;
 use super::envelope::{Envelope, Origin, Recipients};
@@ -18,7 +17,6 @@ use super::{Broker, envelope};
 use crate::core::mailbox::publisher_id::PublisherId;
 use crate::core::message::batch::Batch;
 use crate::core::registry::SessionId;
-use crate::core::release_0_4::wire;
 use crate::core::routing::routes::Matching;
 
 /// The message in a frame of a peer.
@@ -92,27 +90,6 @@ impl Broker {
         })
     }
 
-    /// Adds routes to the subscriptions that a peer announces, and returns their number.
-    #[cold]
-    pub(crate) fn take_announcement(
-        &self,
-        from: &Arc<Peer>,
-        incarnation: Incarnation,
-        frame: &[u8],
-    ) -> Result<usize, Violation> {
-        self.counters.announcements_received.fetch_add(1, Relaxed);
-        let announced = wire::decode(frame).map_err(|error| {
-            self.counters.dropped_malformed.fetch_add(1, Relaxed);
-            Violation::new(error)
-        })?;
-        let count = announced.len();
-        // A newer peer may have queued the frame before it knew this node's version.
-        if from.version() < CHANGES_VERSION {
-            self.early_routes.add(from, incarnation, announced);
-        }
-        Ok(count)
-    }
-
     /// Puts a peer's message, and more with these payloads, into the mailboxes of their recipients.
     pub(crate) fn receive(
         &self,
@@ -128,9 +105,7 @@ impl Broker {
     ) {
         self.counters.traffic().received.add(more.len() as u64);
         let publisher = envelope.origin.publisher;
-        if matches!(envelope.recipients, Recipients::Queues(_))
-            && (from.has_ordered_frames() || self.early_routes.has_any(from.name()))
-        {
+        if matches!(envelope.recipients, Recipients::Queues(_)) && from.has_ordered_frames() {
             envelope.message.set_returns_to(from.name().clone());
         }
         let message = Arc::new(envelope.message);
@@ -207,13 +182,8 @@ impl Broker {
     }
 
     /// Adds a peer's credit to the window of a publisher on this node.
-    pub(crate) fn take_credit(&self, from: &Peer, run: Incarnation, credit: Credit) {
-        let routed = self.routed_peer(from.name());
-        let is_shown = routed
-            .as_ref()
-            .is_some_and(|remote| remote.incarnation == run);
-        let early = (!is_shown).then(|| self.early_routes.handle(from.name(), run));
-        if let Some(remote) = early.flatten().or(routed) {
+    pub(crate) fn take_credit(&self, from: &Peer, credit: Credit) {
+        if let Some(remote) = self.routed_peer(from.name()) {
             remote.credit(SessionId::new(credit.publisher), credit.position);
         }
     }

@@ -6,13 +6,11 @@ use super::envelope::{HeaderBytes, Origin, QUEUES_BYTES_MAX, Recipients};
 use super::publisher::Publisher;
 use super::receipt::Dispatch;
 use crate::core::message::batch::Batch;
-use crate::core::release_0_4::announcer::Announcer;
 use crate::core::routing::inbox_locations::{InboxLocation, is_inbox};
 use crate::core::routing::peer_handle::PeerHandle;
 
 /// A batch on its way to peers, with the encoded header that most of them share.
 pub(crate) struct Outgoing<'a> {
-    pub(super) announcer: &'a Announcer,
     pub(super) publisher: Publisher,
     pub(super) recipients: Recipients,
     pub(super) scope: &'a Scope,
@@ -107,12 +105,6 @@ impl Outgoing<'_> {
         credit_request: Option<u64>,
     ) -> Result<Headroom, SendError> {
         peer.order_after(self.publisher.session.number(), self.publisher.last_change);
-        if let Err(error) = self.announcer.announce(peer, self.publisher.session) {
-            for _ in self.batch.more {
-                peer.withhold(self.publisher.session.number());
-            }
-            return Err(error);
-        }
         let origin = Origin {
             publisher: self.publisher.session.number(),
             credit_request,

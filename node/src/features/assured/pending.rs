@@ -90,10 +90,7 @@ impl PendingAssured {
             remote
                 .peer
                 .order_after(publisher, assured.publisher.last_change);
-            let announced = broker
-                .announcer
-                .announce(&remote.peer, assured.publisher.session);
-            let sent = announced.and_then(|()| remote.peer.send(publisher, &frame));
+            let sent = remote.peer.send(publisher, &frame);
             delivery.sent(sent.is_ok(), link, now);
             broker.counters.traffic().sent_remote.add(1);
             broker.counters.assured_repeated.fetch_add(1, Relaxed);

@@ -57,7 +57,7 @@ impl ClaimTask {
         let mut has_joined = false;
         loop {
             let events = watch.try_next();
-            self.follow(events, &watch.view()).await;
+            self.follow(events).await;
             self.answer(&watch.view());
             if has_joined {
                 self.claims.step(|state| state.arbiter.review_due(PORTION));
@@ -85,15 +85,15 @@ impl ClaimTask {
         let peers = live_peers(&view)
             .into_iter()
             .map(|run| Event::NodeUp { run });
-        self.follow(peers.collect(), &view).await;
+        self.follow(peers.collect()).await;
         for events in Joins::new(&view, tickets) {
-            self.follow(events, &view).await;
+            self.follow(events).await;
             yield_now().await;
         }
         watch
     }
 
-    async fn follow(&mut self, events: Vec<Event>, view: &View) {
+    async fn follow(&mut self, events: Vec<Event>) {
         // The members of a node leave before it goes down, and that must not count as releases.
         for event in &events {
             if let Event::NodeDown { run, left } = event {
@@ -110,19 +110,16 @@ impl ClaimTask {
             }
         }
         for (index, event) in events.into_iter().enumerate() {
-            self.apply(event, view);
+            self.apply(event);
             if index % PORTION == PORTION - 1 {
                 yield_now().await;
             }
         }
     }
 
-    fn apply(&self, event: Event, view: &View) {
+    fn apply(&self, event: Event) {
         match event {
-            // Release 0.4, which does not number its changes, has no claims.
-            Event::NodeUp { run } if view.last_change(&run.node, run.incarnation).is_some() => {
-                self.claims.step(|state| state.arbiter.peer_up(run));
-            }
+            Event::NodeUp { run } => self.claims.step(|state| state.arbiter.peer_up(run)),
             Event::Joined {
                 scope,
                 pattern,

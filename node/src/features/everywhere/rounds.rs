@@ -12,11 +12,9 @@ use tidings_identity::NodeRun;
 use tidings_membership::{Membership, View};
 use tidings_transport::Transport;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
-use crate::core::questions::node_questions::{ASK_AGAIN, NodeQuestions};
+use crate::core::questions::node_questions::{NodeQuestions, ask_until_answered};
 use crate::core::questions::{Body, Yes};
-use crate::core::release_0_4::takeover;
 
 /// The barriers of a node. They wait in no queue, so any number of them takes the same work.
 #[derive(Debug, Default)]
@@ -159,12 +157,6 @@ pub(crate) fn live_peers(view: &View) -> BTreeSet<NodeRun> {
 /// Asks a node until it confirms that its routes have this node's present subscriptions.
 pub(crate) async fn confirm(membership: Membership, transport: Transport, run: NodeRun) {
     let number = membership.last_change();
-    while !takeover::is_of_release_0_4(&membership.view(), &run) {
-        let reply = transport.ask(&run.node, run.incarnation, ChangeQuery { number }.encode());
-        if reply.await.is_ok_and(|reply| Yes::decode(&reply).is_some()) {
-            return;
-        }
-        sleep(ASK_AGAIN).await;
-    }
-    takeover::confirm_checkpoint(&membership, &transport, &run).await;
+    let is_yes = |reply: &[u8]| Yes::decode(reply).is_some();
+    ask_until_answered(&transport, &run, &ChangeQuery { number }, is_yes).await;
 }

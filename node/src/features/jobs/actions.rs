@@ -54,12 +54,6 @@ impl Router {
             .await
         {
             Err(JobError::State {
-                state: JobState::Waiting,
-                ..
-            }) => Err(JobError::Invalid(
-                "the node that owns this job is too old to run it early; upgrade that node",
-            )),
-            Err(JobError::State {
                 state: JobState::Failed,
                 ..
             }) if id.is_schedule() && job.state != JobState::Failed => Err(JobError::Invalid(

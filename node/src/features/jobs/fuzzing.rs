@@ -60,7 +60,6 @@ pub fn job_frame(frame: &[u8]) {
             node: peer.clone(),
             incarnation: 1.into(),
             start: 1,
-            knows_serial: true,
         },
         Input::Messages(peer, messages),
     ];

@@ -1,7 +1,6 @@
 //! The messages about jobs that nodes send each other, and that the parts of one node send each
 //! other. `docs/reference/protocol.md` describes their encoding. Add new variants only at the end.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -200,7 +199,7 @@ pub(crate) enum Query {
     /// A query for the workers of a node, instead of its scheduler.
     Stream(StreamSearch),
     /// Changes a job if it is in this state, or in any. The answer has no content. A retry in the state
-    /// `Waiting` means "run now", which release 0.4 answers with `Unchanged`.
+    /// `Waiting` means "run now".
     Change(JobId, JobAction, Option<JobState>),
     /// Replaces a schedule.
     Replace(JobId, Box<NewJob>),
@@ -267,29 +266,6 @@ pub(crate) struct TopicRow {
     pub(super) owner: NodeId,
     pub(super) counts: JobCounts,
     pub(super) workers: usize,
-}
-
-impl JobMessage {
-    /// Makes the message readable for release 0.4. Such a node works on serial jobs and shows them, but is
-    /// never chosen to hold one.
-    pub(super) fn remove_serial_keys(&mut self) {
-        let remove = |spec: &mut Arc<Spec>| {
-            if let Cow::Owned(plain) = spec.without_serial() {
-                *spec = Arc::new(plain);
-            }
-        };
-        match self {
-            Self::Order(Order::Offer(offer) | Order::OfferAlone(offer)) => remove(&mut offer.spec),
-            Self::Replication(Replication::Copy(copy) | Replication::EarlyCopy(copy)) => {
-                remove(&mut copy.record.spec)
-            }
-            Self::Answer(_, Answer::Job(found)) => remove(&mut found.record.spec),
-            Self::Answer(_, Answer::Page(page, _)) => page
-                .iter_mut()
-                .for_each(|found| remove(&mut found.record.spec)),
-            _ => {}
-        }
-    }
 }
 
 impl Outcome {

@@ -43,7 +43,7 @@ pub(crate) struct Spec {
     pub(super) extras: Extras,
 }
 
-/// The rare options of a job. The first two variants have the encoding of release 0.4's optional deadline.
+/// The rare options of a job. The first two variants are encoded like the optional deadline in stores of earlier releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Extras {
     None,
@@ -202,7 +202,7 @@ impl Spec {
         self
     }
 
-    /// Returns the spec as release 0.4 can read it.
+    /// Returns the spec without its serial key.
     pub(super) fn without_serial(&self) -> Cow<'_, Self> {
         match self.serial() {
             Some(_) => Cow::Owned(self.clone().with_serial(None)),
@@ -274,7 +274,7 @@ impl Record {
     }
 
     /// A schedule has no attempts, so it keeps its history in the counters for their failures and losses.
-    /// Release 0.4 copies those unchanged. The last outcome takes the lowest three bits of the failures.
+    /// The last outcome takes the lowest three bits of the failures.
     pub(super) fn history(&self) -> ScheduleHistory {
         let outcome = JobState::ALL.get(self.status.failures as usize % 8);
         ScheduleHistory {
@@ -410,6 +410,6 @@ pub(super) fn shorten(text: &str) -> String {
 }
 
 /// Answers between nodes have no field for the job that has a serial key, so its id follows this text in
-/// the progress of a waiting job. Release 0.4 shows it there.
+/// the progress of a waiting job.
 pub(super) const WAITS_FOR: &str = "waits for job ";
 const TEXT_BYTES_MAX: usize = 2_048;

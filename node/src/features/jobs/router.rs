@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Credentials, NodeSummary};
-use tidings_transport::{CHANGES_VERSION, Peer, Violation};
+use tidings_transport::{Peer, Violation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::warn;
@@ -251,7 +251,6 @@ impl Router {
             }
             for (node, (peer, incarnation)) in reachable {
                 let end = state.ends.entry(node.clone()).or_default();
-                end.knows_serial = peer.version() >= CHANGES_VERSION;
                 let former = end.peer.replace((peer, incarnation));
                 if end.start.is_none() || former.is_none_or(|former| former.1 != incarnation) {
                     state.restart(&node);
@@ -326,7 +325,6 @@ impl State {
             node: node.clone(),
             incarnation: end.peer.as_ref().map(|peer| peer.1).unwrap_or_default(),
             start: self.last_number,
-            knows_serial: end.knows_serial,
         };
         let _ = self.inputs.send((input, None));
         self.workers.connect(node);
@@ -372,10 +370,7 @@ impl State {
         if end.peer.is_none() {
             return self.deliver(node, messages, 0);
         }
-        for mut message in messages {
-            if !end.knows_serial {
-                message.remove_serial_keys();
-            }
+        for message in messages {
             end.channel.push(&message);
             if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
                 warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");

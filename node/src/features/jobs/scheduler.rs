@@ -174,18 +174,15 @@ impl Parts {
         }
         match input {
             Input::Connected {
-                node,
-                incarnation,
-                knows_serial,
-                ..
+                node, incarnation, ..
             } => {
                 ledger.effects.after_commit.messages.remove(&node);
-                match knows_serial {
-                    true => self.dispatch.serial.connect(ledger, &node, incarnation),
-                    false => self.dispatch.serial.disconnect(&node),
+                match node == ledger.me.node {
+                    true => self.dispatch.serial.disconnect(&node),
+                    false => self.dispatch.serial.connect(ledger, &node, incarnation),
                 }
                 self.replicator.connect(ledger, limits, &node);
-                ledger.peers.set_run(&node, incarnation, knows_serial);
+                ledger.peers.set_run(&node, incarnation);
                 self.dispatch.connect(ledger, &node)?;
                 self.intake.connect(ledger, &node);
             }

@@ -145,7 +145,7 @@ fn tree(mut level: Vec<Hash>) -> (Hash, Vec<Vec<u8>>) {
 }
 
 fn leaf(id: JobId, spec: &Spec, task: &Task) -> Hash {
-    // A worker on a node of release 0.4 gets the spec without its serial key.
+    // Stored seals and those of peers do not cover the serial key.
     hash(&[
         &[0],
         &encode(&(id, &*spec.without_serial(), &task.headers)),

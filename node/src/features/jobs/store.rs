@@ -261,7 +261,7 @@ const SETTLED_AT_ONCE: usize = 64;
 /// One row: the format, followed by the [`Summary`].
 const SUMMARY: TableDefinition<'_, (), &[u8]> = TableDefinition::new("summary");
 const FORMAT: u8 = 2;
-/// The format while the store has serial jobs. Release 0.4 cannot read their rows, and refuses this number.
+/// The format while the store has serial jobs. Releases that cannot read their rows refuse this number.
 const SERIAL_FORMAT: u8 = 3;
 const TIDY_PAUSE: Duration = Duration::from_secs(2);
 const SMALL_FILE_BYTES: u64 = 8 << 20;

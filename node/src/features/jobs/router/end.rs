@@ -3,11 +3,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidings_identity::Incarnation;
-use tidings_transport::{Frame, Headroom, Peer, SendError};
+use tidings_transport::{Frame, Headroom, Peer};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::core::broker::Broker;
-use crate::core::release_0_4::announcer::Progress;
 use crate::features::jobs::channel::{Channel, FRAME_BYTES};
 use crate::features::jobs::protocol::Answer;
 
@@ -17,11 +16,7 @@ pub(super) struct End {
     pub(super) peer: Option<(Arc<Peer>, Incarnation)>,
     /// The number of the channel's last start; none while the peer cannot be reached.
     pub(super) start: Option<u64>,
-    /// Whether the other end is a peer that knows serial jobs, which release 0.4 does not.
-    pub(super) knows_serial: bool,
     pub(super) channel: Channel,
-    /// A job must not overtake the subscriptions of its submitter, which may be any session.
-    announced: Progress,
     /// The bytes in the lane when it last had as much of the channel as it should. The channel waits only
     /// for half of them, because the peer is slow to confirm the last bytes.
     full_lane_bytes: Option<usize>,
@@ -37,9 +32,7 @@ impl Default for End {
         Self {
             peer: None,
             start: None,
-            knows_serial: false,
             channel: Channel::default(),
-            announced: Progress::default(),
             full_lane_bytes: None,
             room: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
             queries: BTreeMap::new(),
@@ -74,17 +67,13 @@ impl End {
             }
             sent.ok().map(drop)
         };
+        // A job must not overtake the subscriptions of its submitter, which may be any session.
         broker.order_after_all_changes(peer, PUBLISHER);
-        let announce = |frame: &Frame| send(frame).ok_or(SendError::Full);
-        let announced = broker
-            .announcer
-            .announce_all(peer, &mut self.announced, announce);
-        announced.is_ok()
-            && self.channel.flush(|header, part| {
-                let is_sent = send(&Frame::new(header, Bytes::copy_from_slice(part))).is_some();
-                broker.counters.traffic().sent_remote.add(is_sent.into());
-                is_sent
-            })
+        self.channel.flush(|header, part| {
+            let is_sent = send(&Frame::new(header, Bytes::copy_from_slice(part))).is_some();
+            broker.counters.traffic().sent_remote.add(is_sent.into());
+            is_sent
+        })
     }
 }
 

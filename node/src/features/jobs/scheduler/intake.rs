@@ -291,7 +291,7 @@ fn expects_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<bool> {
     }
     let Some(holder) = ledger
         .peers
-        .choose(&old.record.spec, &old.record.status.holders, now)
+        .choose(&old.record.status.holders, now)
         .filter(|_| old.is_owned)
     else {
         return Ok(ledger.peers.awaits_greeting(now));

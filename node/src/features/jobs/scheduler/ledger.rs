@@ -14,7 +14,7 @@ use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::placement::{self, Event, Kept, Knowledge, Plan, Presence, invariants};
 use crate::features::jobs::protocol::JobMessage;
-use crate::features::jobs::record::{Commit, Content, Record, Spec, Tombstone};
+use crate::features::jobs::record::{Commit, Content, Record, Tombstone};
 use crate::features::jobs::seal::Sealer;
 use crate::features::jobs::stats::JobStats;
 use crate::features::jobs::status::{Holder, Status};
@@ -135,10 +135,7 @@ impl Ledger<'_> {
             old.map(Row::held),
             record.spec.copies,
             event,
-            &StoresFor {
-                ledger: self,
-                spec: &record.spec,
-            },
+            &Stores { ledger: self },
         )
     }
 
@@ -342,13 +339,12 @@ impl Ledger<'_> {
     }
 }
 
-/// The stores of the cluster, as candidates for one job.
-struct StoresFor<'a, 'b> {
+/// The stores of the cluster, as candidates for copies.
+struct Stores<'a, 'b> {
     ledger: &'a Ledger<'b>,
-    spec: &'a Spec,
 }
 
-impl Knowledge for StoresFor<'_, '_> {
+impl Knowledge for Stores<'_, '_> {
     fn me(&self) -> &Holder {
         &self.ledger.me
     }
@@ -358,9 +354,7 @@ impl Knowledge for StoresFor<'_, '_> {
     }
 
     fn choose(&self, holders: &[Holder]) -> Option<Holder> {
-        self.ledger
-            .peers
-            .choose(self.spec, holders, self.ledger.moment.now)
+        self.ledger.peers.choose(holders, self.ledger.moment.now)
     }
 }
 

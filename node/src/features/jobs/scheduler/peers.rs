@@ -11,7 +11,6 @@ use crate::core::questions::encode;
 use crate::features::jobs::id::fingerprint;
 use crate::features::jobs::placement::Presence;
 use crate::features::jobs::protocol::Greeting;
-use crate::features::jobs::record::Spec;
 use crate::features::jobs::status::Holder;
 
 /// The connected peers, and those that have disconnected within the hold.
@@ -32,7 +31,6 @@ struct Peer {
     store: Result<Greeting, Instant>,
     has_greeted: bool,
     is_leaving: bool,
-    knows_serial: bool,
     /// Whether a closing node has stopped waiting for the peer's answer.
     is_silent: bool,
     /// How much the node is preferred for copies. Nodes differ in this, so copies spread.
@@ -67,7 +65,6 @@ impl Peers {
             store: Err(former.and_then(|peer| peer.store.err()).unwrap_or(now)),
             has_greeted: false,
             is_leaving: false,
-            knows_serial: false,
             is_silent: false,
             preference: fingerprint(&encode(&(&self.this_node, node))),
         };
@@ -98,9 +95,9 @@ impl Peers {
         }
     }
 
-    pub(super) fn set_run(&mut self, node: &NodeId, incarnation: Incarnation, knows_serial: bool) {
+    pub(super) fn set_run(&mut self, node: &NodeId, incarnation: Incarnation) {
         if let Some(peer) = self.by_name.get_mut(node) {
-            (peer.incarnation, peer.knows_serial) = (incarnation, knows_serial);
+            peer.incarnation = incarnation;
         }
     }
 
@@ -258,21 +255,12 @@ impl Peers {
         !self.is_closing && departures.any(|since| now < since + GREETING_WAIT)
     }
 
-    /// After a takeover, a node of release 0.4 would run a serial job out of turn.
-    pub(super) fn may_hold(&self, node: &NodeId, spec: &Spec) -> bool {
-        spec.serial().is_none() || self.by_name.get(node).is_some_and(|peer| peer.knows_serial)
-    }
-
     /// Returns the best store for a further copy. One in memory is chosen only if no disk is in sight.
-    pub(super) fn choose(&self, spec: &Spec, holders: &[Holder], now: Instant) -> Option<Holder> {
+    pub(super) fn choose(&self, holders: &[Holder], now: Instant) -> Option<Holder> {
         let candidates = self.by_name.iter().filter_map(|(node, peer)| {
             let greeting = peer.store.ok().filter(|greeting| greeting.takes_copies)?;
             let is_new = holders.iter().all(|holder| holder.store != greeting.store);
-            (is_new && self.may_hold(node, spec) && peer.stays()).then_some((
-                greeting.is_on_disk,
-                peer.preference,
-                node,
-            ))
+            (is_new && peer.stays()).then_some((greeting.is_on_disk, peer.preference, node))
         });
         let (is_on_disk, _, node) = candidates.max()?;
         self.holder(node)

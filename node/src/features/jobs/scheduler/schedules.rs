@@ -188,8 +188,8 @@ fn has_new_start(time: Time, stored: &Record, task: &Task, declared: &NewJob) ->
     if let (Some(old), Some(new)) = (task.start(), declared.task.start()) {
         return old != new;
     }
-    // Release 0.4 does not store the text of a start. Then a start is the same if it leads to the same run, or if it is a time of day or
-    // a weekday in the schedule's rhythm.
+    // A schedule that release 0.4 has stored lacks the text of its start. Then a start is the same if it leads to the same run, or if it is
+    // a time of day or a weekday in the schedule's rhythm.
     let start_ms = start.as_millis() as u64;
     let due_ms = stored.ready_ms();
     task.schedule().is_none_or(|schedule| {

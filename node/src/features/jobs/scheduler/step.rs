@@ -23,8 +23,6 @@ pub(crate) enum Input {
         incarnation: Incarnation,
         /// The router's number for this start.
         start: u64,
-        /// Whether the node is a peer that can hold serial jobs.
-        knows_serial: bool,
     },
     /// There is no channel to this node any more.
     Disconnected {

@@ -34,8 +34,6 @@ struct Cluster {
     nodes: Vec<TestNode>,
     now: Instant,
     unix: Duration,
-    /// The nodes that stand for release 0.4.
-    older: Vec<usize>,
     /// Whether membership knows of a further node, which is unreachable.
     misses_node: bool,
     /// Pairs of a sender and a receiver.
@@ -115,7 +113,6 @@ impl Cluster {
             nodes: nodes.collect(),
             now,
             unix: 20_000 * DAY,
-            older: Vec::new(),
             misses_node: false,
             links: BTreeSet::new(),
             offers: Vec::new(),
@@ -150,9 +147,6 @@ impl Cluster {
                 node: name(to),
                 incarnation,
                 start: 0,
-                knows_serial: from != to
-                    && !self.older.contains(&to)
-                    && !self.older.contains(&from),
             });
         }
     }

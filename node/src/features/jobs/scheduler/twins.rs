@@ -135,7 +135,6 @@ fn other_store(ledger: &Ledger<'_>, record: &Record, node: &NodeId) -> Option<Ho
     let peers = &ledger.peers;
     peers
         .holder(node)
-        .filter(|_| peers.may_hold(node, &record.spec))
         .filter(|store| peers.is_staying(store) && !record.status.holders.contains(store))
 }
 

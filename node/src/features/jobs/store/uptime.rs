@@ -1,4 +1,4 @@
-//! The store's note of when its node was running. Release 0.4 neither reads nor writes it.
+//! The store's note of when its node was running. A store of release 0.4 has none.
 
 use std::ops::Range;
 

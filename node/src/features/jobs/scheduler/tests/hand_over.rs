@@ -96,7 +96,6 @@ fn a_silent_peer_does_not_keep_a_closing_node_from_a_store_in_memory() {
         node: name(2),
         incarnation: 1.into(),
         start: 0,
-        knows_serial: true,
     });
     cluster.nodes[0].phase = Phase::Closing;
     cluster.run();
@@ -255,7 +254,6 @@ fn a_store_that_appears_late_does_not_undo_a_confirmed_hand_over() {
             node: name(3),
             incarnation: 1.into(),
             start: 0,
-            knows_serial: true,
         },
         Input::Messages(name(3), vec![JobMessage::Replication(hello)]),
     ]);

@@ -170,20 +170,6 @@ fn peer_that_has_missed_a_departure_does_not_hold_up_a_key() {
 }
 
 #[test]
-fn node_of_release_0_4_holds_no_serial_job() {
-    let mut cluster = Cluster::unlinked(2);
-    cluster.older.push(1);
-    cluster.link(0..2);
-    assert_eq!(cluster.receipt(0, turn("a"), None).copies, 1);
-    assert_eq!(cluster.receipt(0, job(), None).copies, 2);
-    assert_eq!(
-        cluster
-            .count_sent(|message| matches!(message, Replication::Heads(_) | Replication::Round(_))),
-        0
-    );
-}
-
-#[test]
 fn copy_on_a_hung_store_does_not_wedge_its_key() {
     let mut cluster = with_workers(2);
     let [_, second] = [(); 2].map(|()| cluster.submit(turn("a")));
