@@ -191,8 +191,10 @@ async def test_closing_releases_claims_and_ends_the_wait_of_standbys(servers):
         await waiting
 
 
-async def test_node_of_the_previous_release_must_be_upgraded(mixed_servers):
-    async with tidings.connect(mixed_servers[1]) as agent:
-        for call in [agent.claim("a"), agent.claims(), agent.get("a"), agent.submit("a", serial="b", key="c")]:
-            with pytest.raises(tidings.TidingsError, match="upgrade"):
-                await call
+async def test_claims_pass_to_and_from_a_node_of_the_previous_release(mixed_servers):
+    async with tidings.connect(mixed_servers[0]) as new, tidings.connect(mixed_servers[1]) as old:
+        fences = []
+        for agent in [new, old, new]:
+            async with agent.claim("mixed") as claim:
+                fences.append(claim.fence)
+        assert fences[0] < fences[1] < fences[2]

@@ -99,8 +99,8 @@ def test_blocking_agent_names_follows_and_stops_a_stream(servers):
         assert stream.interrupted(PATIENCE).code == "stopped"
 
 
-async def test_names_need_a_newer_node_than_the_previous_release(mixed_servers):
-    async with tidings.connect(mixed_servers[1]) as agent:
-        for call in [agent.stream(name="a"), agent.find_stream("a"), agent.follow_named("a"), agent.stop_stream("a")]:
-            with pytest.raises(tidings.TidingsError, match="upgrade"):
-                await call
+async def test_names_are_found_in_a_cluster_with_the_previous_release(mixed_servers):
+    async with tidings.connect(mixed_servers[0]) as new, tidings.connect(mixed_servers[1]) as old:
+        for name, writer, reader in [("old", old, new), ("new", new, old)]:
+            async with writer.stream(name=name) as stream:
+                assert (await reader.find_stream(name, wait=30)).id == stream.id

@@ -157,7 +157,7 @@ async def test_agent_ends_when_its_identity_is_removed(tmp_path):
 async def test_node_that_stops_while_the_agent_connects_is_skipped(servers):
     async def stopping_node(reader, writer):
         server.close()
-        writer.write(b'INFO {"tidings":"0.5.0","headers":true}\r\n')
+        writer.write(b'INFO {"tidings":"0.6.0","headers":true}\r\n')
         async for line in reader:
             if b"$TIDINGS.info" in line:
                 break

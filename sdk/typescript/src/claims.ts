@@ -358,7 +358,6 @@ export class Claims implements Observer {
         await this.#nextConnection(signal);
         continue;
       }
-      link.checkFeature("claims");
       const claim = new Claim(this, topic, subject, ttl);
       const end = await claim.waitForTurn(waitForAll, signal);
       if (!end) return claim;

@@ -115,7 +115,7 @@ export class Connection implements Observer {
   /** Whether all subscriptions to a subject have this metadata without a call of `setMetadata`. */
   hasMetadata(subject: string, metadata: string): boolean {
     const siblings = [...(this.#listenersBySubject.get(subject) ?? [])];
-    return this.#attachesMetadata && siblings.every((listener) => listener.metadata === metadata);
+    return siblings.every((listener) => listener.metadata === metadata);
   }
 
   /** Replaces the metadata of all subscriptions to a subject. */
@@ -127,13 +127,8 @@ export class Connection implements Observer {
     for (const listener of siblings) listener.metadata = metadata;
   }
 
-  /** Whether the node takes metadata together with a subscription. A node of release 0.4 does not. */
-  get #attachesMetadata(): boolean {
-    return "tidings_sub_metadata" in (this.link.client.info ?? {});
-  }
-
   #subscribe(listener: Listener): void {
-    if (listener.metadata && this.#attachesMetadata) {
+    if (listener.metadata) {
       // If the node does not accept the metadata, it refuses the subscription.
       const headers = encodeHeaders({ "Tidings-Subscription": "next" });
       this.link.send(PRESENCE + listener.subject, listener.metadata, headers && { headers });
@@ -241,7 +236,6 @@ export class Connection implements Observer {
       this.#restored.add(listener);
       try {
         this.#subscribe(listener);
-        if (!this.#attachesMetadata) this.link.send(PRESENCE + listener.subject, listener.metadata);
       } catch (error) {
         this.#restoreWithoutMetadata(listener, error instanceof TidingsError ? error : this.link.closedError());
       }
@@ -319,14 +313,10 @@ export class Connection implements Observer {
     else this.#unreported ??= error;
   }
 
-  #refuseSubscription({ subject, queue, refused_sid, sid = refused_sid }: Refusal, error: TidingsError): void {
+  #refuseSubscription({ subject, refused_sid, sid = refused_sid }: Refusal, error: TidingsError): void {
     if (subject === GAPS) return;
     if (subject === `${this.requests.inbox}*`) return this.requests.refuseInbox(error);
-    // A node of release 0.4 names no id for a new subscription. Of several equal ones, it refuses the newest.
-    const [listener] =
-      [...this.#listeners].findLast(([candidate, subscription]) =>
-        sid ? String(subscription?.getID()) === sid : candidate.subject === subject && candidate.queue === queue,
-      ) ?? [];
+    const [listener] = [...this.#listeners].find(([, subscription]) => String(subscription?.getID()) === sid) ?? [];
     if (!listener) return warn(`the node has refused a subscription: ${error.message}`);
     const mayBeForMetadata = refused_sid !== undefined && listener.metadata && this.#restored.has(listener);
     if (mayBeForMetadata) return this.#restoreWithoutMetadata(listener, error);

@@ -97,7 +97,7 @@ export class Directory {
   }
 
   async claims(topic: string | undefined, options: CallOptions): Promise<ClaimInfo[]> {
-    const pages = await this.pages<answers.ClaimPage>("$TIDINGS.claims", { topic }, { ...options, feature: "claims" });
+    const pages = await this.pages<answers.ClaimPage>("$TIDINGS.claims", { topic }, options);
     return pages
       .flatMap((page) => page.claims)
       .map(({ topic, holder, standbys, standby_count }) => ({ topic, holder, standbys, standbyCount: standby_count }));

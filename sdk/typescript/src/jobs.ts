@@ -241,8 +241,7 @@ export async function submit(
   });
   const isSerial = options.serial !== undefined;
   const subject = `$TIDINGS.job.${isSerial ? "serial" : isTimed ? "schedule" : "submit"}.${checked(topic)}`;
-  const feature = isSerial ? "serial jobs" : undefined;
-  const request = { timeout: options.timeout, signal: options.signal, headers, feature };
+  const request = { timeout: options.timeout, signal: options.signal, headers };
   const send = options.key === undefined && options.name === undefined ? "call" : "query";
   const { requests } = readers.connection;
   return new SubmittedJob(readers, await requests[send]<answers.JobReceipt>(subject, encode(payload), request));
@@ -259,9 +258,7 @@ export async function changeJobs(
   if (unknown) throw invalid(`${unknown} is not an option: use state, dryRun, keepSchedules, timeout or signal`);
   // The wait for a connection keeps its usual time limit.
   await requests.ping({ timeout, signal });
-  // A node of release 0.4 refuses the option.
-  const option = keepSchedules ? { keep_schedules: true } : {};
-  const request = JSON.stringify({ action, pattern, state, dry_run: dryRun, ...option });
+  const request = JSON.stringify({ action, pattern, state, dry_run: dryRun, keep_schedules: keepSchedules });
   const limit = { timeout: timeout ?? Infinity, signal };
   const { schedule_count, ...changes } = await requests.call<answers.JobChanges>("$TIDINGS.job.change", request, limit);
   return schedule_count === undefined ? changes : { ...changes, scheduleCount: schedule_count };

@@ -27,7 +27,7 @@ export async function getKept(connection: Connection, topic: string, options: Ca
   const take = (answer: Msg): Message => new KeptMessage(answer, connection, topic);
   return requests.repeat(subject, options, async (signal) => {
     try {
-      return await requests.exchange(subject, "", { timeout: options.timeout, signal, feature: "get" }, take);
+      return await requests.exchange(subject, "", { timeout: options.timeout, signal }, take);
     } catch (error) {
       if (error instanceof UnknownTargetError) return undefined;
       throw error;

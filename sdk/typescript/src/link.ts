@@ -109,13 +109,6 @@ export class Link {
     if (this.client.isClosed()) throw this.closedError();
   }
 
-  /** Throws if the node lacks a feature that came together with claims, as a node of release 0.4 does. */
-  checkFeature(feature: string): void {
-    this.checkOpen();
-    if (this.client.info && !("tidings_claims" in this.client.info))
-      throw new TidingsError("unsupported", `the node ${this.#node} is too old for ${feature}; upgrade it`);
-  }
-
   /** Runs an operation, which must not throw, now or when the link is ready. */
   whenReady(operation: () => void): void {
     if (this.#isReady) operation();

@@ -20,8 +20,6 @@ export interface RequestOptions extends CallOptions {
   isImmediate?: boolean;
   /** Once the request is sent, it has this long for its answers. `timeout` then limits only the wait for a node. */
   answerTimeout?: number;
-  /** Names the feature of the request, if a node of release 0.4 lacks it. */
-  feature?: string | undefined;
   /** Learns the reply subject, by which the node knows the request. */
   onSent?: (reply: string) => void;
 }
@@ -84,7 +82,6 @@ export class Requests implements Observer {
   send<T>(subject: string, data: Encoded, options: RequestOptions, take: (answer: Msg) => T | undefined): Promise<T> {
     const start = (number: number) => {
       this.checkInbox();
-      if (options.feature) this.#link.checkFeature(options.feature);
       this.#link.send(subject, data, { reply: this.inbox + number, headers: options.headers });
       options.onSent?.(this.inbox + number);
     };

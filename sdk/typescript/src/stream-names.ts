@@ -22,7 +22,6 @@ export interface FoundStream {
   ended: boolean;
 }
 
-export const FEATURE = "named streams";
 /** How long the node holds one request about a name. It cannot tell when the agent has stopped waiting. */
 const WAIT_MS = 10_000;
 
@@ -57,7 +56,7 @@ export async function findStream(requests: Requests, name: string, options: Find
   const subject = `$TIDINGS.stream.find.${checked(name, "stream name")}`;
   return waitForName(requests, { name, notYet: "unknown" }, options, async (wait, limits) => {
     const payload = JSON.stringify({ wait, after: options.after });
-    const request = { ...limits, feature: FEATURE, isPoll: true };
+    const request = { ...limits, isPoll: true };
     const { stream, ended } = await requests.call<{ stream: string; ended: boolean }>(subject, payload, request);
     return { id: stream, ended };
   });
@@ -69,8 +68,7 @@ export async function stopStream(requests: Requests, name: string, options: Stop
   // With the id, the request can be repeated during an outage without stopping the name's next stream.
   const stream = options.id ?? (await findStream(requests, name, { timeout, signal }).catch(ignoreUnknown))?.id;
   if (stream === undefined) return false;
-  const request = { timeout, signal, feature: FEATURE };
-  const answer = requests.query<{ stopped: boolean }>(subject, JSON.stringify({ stream }), request);
+  const answer = requests.query<{ stopped: boolean }>(subject, JSON.stringify({ stream }), { timeout, signal });
   return (await answer.catch(ignoreUnknown))?.stopped ?? false;
 }
 

@@ -2,7 +2,7 @@
 
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
-import { DeniedError, DisconnectedError, errorOf, invalid, InvalidError, type Refusal, UnavailableError } from "./errors.js";
+import { DeniedError, DisconnectedError, errorOf, invalid, type Refusal, UnavailableError } from "./errors.js";
 import { Mailbox } from "./mailbox.js";
 import { bytesOf } from "./runtime.js";
 import type { CallOptions } from "./waiting.js";
@@ -121,9 +121,7 @@ export class Pages {
     try {
       return await this.#request(from);
     } catch (error) {
-      // An older node does not understand the request for a job's stream.
-      if (this.#denial) throw error instanceof InvalidError ? this.#denial : error;
-      if (!this.#job || !(error instanceof DeniedError)) throw error;
+      if (this.#denial || !this.#job || !(error instanceof DeniedError)) throw error;
       this.#denial = error;
       this.close();
       return this.next(from);

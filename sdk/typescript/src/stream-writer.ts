@@ -8,7 +8,7 @@ import * as errors from "./errors.js";
 import { describe, invalid, StreamFailedError, TidingsError } from "./errors.js";
 import type { Observer } from "./link.js";
 import { parseAnswer, type Requests } from "./requests.js";
-import { FEATURE, waitForName } from "./stream-names.js";
+import { waitForName } from "./stream-names.js";
 import { abortable, type CallOptions, Turns } from "./waiting.js";
 import { checked, duration } from "./wire.js";
 
@@ -83,7 +83,7 @@ export class StreamWriter implements AsyncDisposable {
         if (writer) writer.#interrupt(errors.errorOf(answer.json()));
         else resolve((writer = new StreamWriter(connection, parseAnswer(answer), listening)));
       };
-      const options = { timeout: Infinity, signal: listening.signal, feature: FEATURE };
+      const options = { timeout: Infinity, signal: listening.signal };
       connection.requests.send(subject, payload, options, take).catch(reject);
     });
   }

@@ -76,13 +76,13 @@ export class Tokens {
     try {
       const token = isAfterLogin ? "" : await this.#supply();
       if (!isCurrent()) return;
-      const options = { isImmediate: true, isPoll: true, feature: "signed tokens" };
+      const options = { isImmediate: true, isPoll: true };
       const { expires_in_ms } = await requests.call<{ expires_in_ms: number }>("$TIDINGS.token", token, options);
       if (token) this.#current = token;
       this.#expiresAt = Date.now() + expires_in_ms;
       pause = TIMER_MAX_MS;
     } catch (error) {
-      const isUnsigned = error instanceof TidingsError && ["invalid", "unsupported", "denied"].includes(error.code);
+      const isUnsigned = error instanceof TidingsError && ["invalid", "denied"].includes(error.code);
       if (!isCurrent() || (isAfterLogin && isUnsigned)) return;
       warn(`cannot renew the token: ${describe(error)}`);
     }

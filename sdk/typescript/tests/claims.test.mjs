@@ -155,11 +155,12 @@ test("serial jobs keep their order across a retry and a resubmission", async (t)
   assert.deepEqual(turns, [1, 1, 2, 3]);
 });
 
-test("a node of the previous release must be upgraded", async (t) => {
+test("claims work at a node of the previous release", async (t) => {
   const [node] = await devCluster(1, process.env.PREVIOUS_PROGRAM);
   const agent = await agentFor(t, node.client);
-  const calls = [agent.claim("a"), agent.claims(), agent.get("a"), agent.submit("a", "", { serial: "b", key: "c" })];
-  await Promise.all(calls.map((call) => assert.rejects(call, { code: "unsupported", message: /upgrade/ })));
+  const first = await agent.claim("a", LONG);
+  await first.release();
+  assert.ok((await agent.claim("a", LONG)).fence > first.fence);
 });
 
 test("many releases at once do not all queue before the renewal of another claim", async (t) => {

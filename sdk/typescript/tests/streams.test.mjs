@@ -39,8 +39,8 @@ test("streams are followed at a node of the previous release", async (t) => {
   const [node] = await devCluster(1, process.env.PREVIOUS_PROGRAM);
   const agent = await agentFor(t, node.client);
   await writeAndFollow(agent, agent, 40);
-  for (const call of [() => agent.stream({ name: "a" }), () => agent.findStream("a"), () => agent.stopStream("a")])
-    await assert.rejects(call, { code: "unsupported", message: /upgrade/ });
+  const writer = await agent.stream({ name: "a" });
+  assert.equal((await agent.findStream("a")).id, writer.id);
 });
 
 test("text is intact however it was cut, from any offset and across a reconnect", async (t) => {

@@ -205,7 +205,6 @@ class Agent:
         subject = f"$TIDINGS.get.{checked_name(topic)}"
 
         async def attempt(deadline: float) -> Message:
-            await connection.ready_for_feature("get", deadline)
             return Message(connection, topic, "", *await connection.request(subject, b"", b"", deadline))
 
         try:

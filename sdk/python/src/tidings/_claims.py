@@ -244,7 +244,7 @@ class Claims(Observer):
 
     async def _stand_by(self, topic: str, subject: str, ttl: float, wait_for_all: bool) -> Claim:
         while True:
-            await self.connection.ready_for_feature("claims", math.inf)
+            await self.connection.ready(math.inf)
             claim = Claim(self, topic, subject, ttl)
             end = await claim._wait_for_turn(wait_for_all)
             if end is None:

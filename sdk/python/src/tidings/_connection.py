@@ -149,11 +149,6 @@ class Connection:
         return self._inbox_refusal is None
 
     @property
-    def attaches_metadata(self) -> bool:
-        """Whether the node takes metadata together with a subscription. A node of release 0.4 does not."""
-        return bool(self.link.session.info.get("tidings_sub_metadata"))
-
-    @property
     def is_settling(self) -> bool:
         return self.loop.time() < self._restored_at + SETTLING_SECONDS
 
@@ -194,13 +189,6 @@ class Connection:
                     await self._changed.wait()
             except TimeoutError:
                 raise DisconnectedError("the agent has lost its node, and has not reached one again yet") from None
-
-    async def ready_for_feature(self, feature: str, deadline: float) -> None:
-        """Like `ready`, for a feature that came together with claims. A node of release 0.4 lacks those."""
-        await self.ready(deadline)
-        info = self.link.session.info
-        if not info.get("tidings_claims"):
-            raise TidingsError(f"the node {info['server_name']} is too old for {feature}: upgrade it", "unsupported")
 
     async def ready_or_lost(self, generation: int, deadline: float) -> None:
         """Like `ready`, for an operation that belongs to one connection. A move to another node does not delay it."""
@@ -273,7 +261,7 @@ class Connection:
         return await self.repeating(attempt, deadline or self.deadline())
 
     def _subscribe(self, listener: Listener) -> None:
-        if listener.metadata and self.attaches_metadata:
+        if listener.metadata:
             # If the node does not accept the metadata, it refuses the subscription.
             self.send(PRESENCE_PREFIX + listener.subject, listener.metadata, FOR_NEXT_SUBSCRIPTION)
         self.link.session.subscribe(listener.sid, listener.subject, listener.queue, listener.receiver)
@@ -446,14 +434,10 @@ class Connection:
 
     def _end_listener(self, refusal: dict[str, Any], error: TidingsError) -> None:
         """Ends a subscription that new permissions forbid, or that a new node has not accepted."""
-        candidates = [listener for listener in self._listeners if listener.subject == refusal["subject"]]
-        if sid := refusal.get("sid", refusal.get("refused_sid")):
-            candidates = [listener for listener in candidates if listener.sid == sid]
-        else:
-            candidates = [listener for listener in candidates if listener.queue == refusal.get("queue", "")]
-        if not candidates:
+        sid = refusal.get("sid", refusal.get("refused_sid"))
+        listener = next((listener for listener in self._listeners if listener.sid == sid), None)
+        if not listener:
             return
-        listener = candidates[-1]
         if "refused_sid" in refusal and listener.is_restored and listener.metadata:
             self._restore_without_metadata(listener, error)
         else:

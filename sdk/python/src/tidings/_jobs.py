@@ -250,9 +250,9 @@ async def change_all(
     keep_schedules: bool,
     timeout: float | None,
 ) -> JobChanges:
-    # A node of release 0.4 refuses the option.
-    option = {"keep_schedules": True} if keep_schedules else {}
-    request = encode({"action": action, "pattern": pattern, "state": state, "dry_run": dry_run, **option})
+    request = encode(
+        {"action": action, "pattern": pattern, "state": state, "dry_run": dry_run, "keep_schedules": keep_schedules}
+    )
     deadline = connection.deadline(timeout)
     await connection.ready_for_request(deadline)
     end = math.inf if timeout is None else deadline
@@ -267,8 +267,6 @@ async def submit(
     connection = streams.connection
 
     async def attempt(deadline: float) -> Any:
-        if subject.startswith("$TIDINGS.job.serial."):
-            await connection.ready_for_feature("serial jobs", deadline)
         return await connection.call(subject, data, headers, deadline)
 
     if is_repeatable:

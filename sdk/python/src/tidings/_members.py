@@ -120,7 +120,6 @@ class Directory:
         return await self.collect("$TIDINGS.agents", agents_in, {}, timeout)
 
     async def claims(self, pattern: str | None, timeout: float | None) -> list[ClaimInfo]:
-        await self._connection.ready_for_feature("claims", self._connection.deadline(timeout))
         return list(await self.collect("$TIDINGS.claims", claims_in, {"topic": pattern}, timeout))
 
     async def collect(

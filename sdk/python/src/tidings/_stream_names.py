@@ -12,7 +12,6 @@ from .errors import InvalidError, TidingsError, UnknownTargetError
 
 T = TypeVar("T")
 
-FEATURE = "named streams"
 WAIT_SECONDS = 20
 """The length of one wait on the node. A wait whose caller was cancelled lasts this long at most."""
 
@@ -49,7 +48,7 @@ async def waiting(
         return connection.deadline() + seconds() if timeout is None else limit
 
     async def attempt(ready_by: float) -> T:
-        await connection.ready_for_feature(FEATURE, ready_by)
+        await connection.ready(ready_by)
         return await request(duration(min(seconds(), max(limit - connection.loop.time(), 0))), deadline())
 
     while True:
@@ -78,7 +77,7 @@ async def find(
 async def stop(connection: Connection, name: str, id: str | None, timeout: float | None) -> bool:
     subject = subject_for("stop", name)
     deadline = connection.deadline(timeout)
-    await connection.ready_for_feature(FEATURE, deadline)
+    await connection.ready(deadline)
     try:
         # The request is repeated through an outage, and the name may belong to the next stream by then.
         if id is None:

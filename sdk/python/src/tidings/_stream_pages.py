@@ -138,8 +138,6 @@ class Pages:
             if self._job and not self._denial and isinstance(error, errors.DeniedError):
                 self._denial = error
                 return await self._request(offset, deadline)
-            if self._denial and isinstance(error, errors.InvalidError):
-                raise self._denial from None  # An older node does not understand the request for a job's stream.
             raise
         except TimeoutError:
             self.close()

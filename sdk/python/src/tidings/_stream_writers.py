@@ -213,8 +213,6 @@ async def open_stream(
 
     async def request(deadline: float, **naming: object) -> StreamWriter:
         connection = await detours.choose(deadline)
-        if name is not None:
-            await connection.ready_for_feature(_stream_names.FEATURE, deadline)
         await connection.ready_for_request(deadline)
         stream = await _OpenStream(connection, subject, encode(options | naming)).granted(deadline)
         return (_WaitingWriter if wait_for_reader else StreamWriter)(stream)

@@ -186,21 +186,17 @@ class Subscriptions(Observer):
 
     async def _share_metadata(self, topic: str, encoded: bytes, deadline: float) -> None:
         """Gives this metadata to all subscriptions to the topic, unless they have begun with it."""
-        differs = any(listener.metadata != encoded for listener in self._listeners_of(topic))
-        if differs or (encoded and not self.connection.attaches_metadata):
+        if any(listener.metadata != encoded for listener in self._listeners_of(topic)):
             await self.set_metadata(topic, encoded, deadline)
         elif encoded:
             self.metadata[topic] = encoded
 
-    async def set_metadata(self, topic: str, encoded: bytes | None, deadline: float) -> None:
-        """Sets the metadata, or with None restores it."""
-
+    async def set_metadata(self, topic: str, encoded: bytes, deadline: float) -> None:
         async def attempt(deadline: float) -> None:
             await self.connection.ready(deadline)
             if topic in self._by_topic:
-                payload = self.metadata.get(topic, b"") if encoded is None else encoded
-                await self.connection.send_confirmed(PRESENCE_PREFIX + topic, payload, b"", deadline)
-            if topic in self._by_topic and encoded is not None:
+                await self.connection.send_confirmed(PRESENCE_PREFIX + topic, encoded, b"", deadline)
+            if topic in self._by_topic:
                 self.metadata[topic] = encoded
                 for listener in self._listeners_of(topic):
                     listener.metadata = encoded
@@ -257,12 +253,6 @@ class Subscriptions(Observer):
         subscriptions = self._all()
         if not subscriptions:
             return
-        topics = [] if self.connection.attaches_metadata else [*self.metadata]
-        restoring = (self.set_metadata(topic, None, self.connection.deadline()) for topic in topics)
-        outcomes = await asyncio.gather(*restoring, return_exceptions=True)
-        for topic, error in zip(topics, outcomes, strict=True):
-            if error:
-                logger.error("cannot restore the metadata of %s: %s", topic, error)
         is_everywhere = False
         with contextlib.suppress(TidingsError):
             is_everywhere = await self.barrier(self.connection.deadline())

@@ -24,7 +24,7 @@ class TokenRenewal(Observer):
     async def _run(self) -> None:
         connection = self._connection
         try:
-            await connection.ready_for_feature("signed tokens", math.inf)
+            await connection.ready(math.inf)
             expiry = await self._send(b"")
         except TidingsError:  # The token is not a signed one, so it does not expire.
             return

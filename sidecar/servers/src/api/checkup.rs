@@ -33,10 +33,10 @@ pub struct CheckupAnswer {
     /// Whether its disk is full, or its store of jobs cannot be opened for any reason.
     #[serde(default)]
     pub job_store_failing: bool,
-    /// Whether its store of jobs fails because the disk is full. Nodes of release 0.4 omit it.
+    /// Whether its store of jobs fails because the disk is full.
     #[serde(default)]
     pub job_disk_full: bool,
-    /// Why its store of jobs cannot be used, unless the cause is a full disk. Nodes of release 0.4 omit it.
+    /// Why its store of jobs cannot be used, unless the cause is a full disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_store_problem: Option<String>,
     /// Why its data directory may belong to another node.

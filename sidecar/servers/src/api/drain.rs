@@ -21,9 +21,9 @@ pub struct DrainProgress {
     /// The node and its clients.
     #[serde(flatten)]
     pub drain: DrainAnswer,
-    /// Its jobs. Every node since release 0.4 reports them.
+    /// Its jobs. Every node reports them.
     pub jobs: Option<DrainJobs>,
-    /// The streams that it waits for, or in the last event those that it has cut. Nodes of release 0.4 omit them.
+    /// The streams that it waits for, or in the last event those that it has cut.
     #[serde(default)]
     pub streams: DrainStreams,
     /// Whether the figures are final, as they are in the last event of a drain.

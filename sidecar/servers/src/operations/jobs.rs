@@ -1,7 +1,6 @@
 //! The operations that look at jobs, wait for them and change them.
 //!
-//! The public requests are those that the commands send as JSON. They write `topic` under its alias
-//! `pattern`, which is the only name that nodes of release 0.4 accept from NATS clients.
+//! The public requests are those that the commands send as JSON.
 
 use std::time::Duration;
 
@@ -120,7 +119,7 @@ pub struct ListJobs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
     /// Lists only the jobs of this topic or pattern.
-    #[serde(alias = "pattern", rename(serialize = "pattern"))]
+    #[serde(alias = "pattern")]
     pub topic: Option<Pattern>,
     /// Lists only the jobs in this state.
     pub state: Option<JobState>,
@@ -168,7 +167,7 @@ pub struct CountJobs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
     /// Counts only the jobs of this topic or pattern.
-    #[serde(alias = "pattern", rename(serialize = "pattern"))]
+    #[serde(alias = "pattern")]
     pub topic: Option<Pattern>,
 }
 
@@ -345,7 +344,7 @@ pub struct ChangeJobs {
     /// The change.
     pub action: JobAction,
     /// The topic or pattern whose jobs are changed.
-    #[serde(alias = "pattern", rename(serialize = "pattern"))]
+    #[serde(alias = "pattern")]
     pub topic: Pattern,
     /// Changes only jobs in this state. By default, the request cancels waiting and running jobs,
     /// retries failed and expired jobs, or deletes jobs that have ended.

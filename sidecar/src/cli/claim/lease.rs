@@ -51,7 +51,7 @@ impl Ended {
 
 /// Subscribes to the subject of a claim, and returns when its first TTL began.
 pub(super) async fn join_line(client: &mut Client, subject: &Pattern) -> anyhow::Result<Instant> {
-    client.require_claims("claims")?;
+    client.require("claims")?;
     // The time for authentication must not count towards the TTL.
     client.flush().await?;
     let joined_at = Instant::now();

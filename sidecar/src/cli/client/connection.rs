@@ -59,8 +59,6 @@ pub(super) struct Info {
     max_payload: usize,
     auth_required: bool,
     tidings_senders: bool,
-    tidings_job_times: bool,
-    tidings_stream_push: bool,
     tidings_sub_metadata: bool,
     tidings_claims: bool,
     pub(super) tidings_owner: Option<Owner>,
@@ -221,34 +219,16 @@ impl Client {
         .await
     }
 
-    /// Fails unless the node pushes streams, and lets their writers wait for readers.
-    pub(crate) fn require_streams(&self) -> anyhow::Result<()> {
-        ensure!(
-            self.info.tidings_stream_push,
-            "this server does not push streams: connect to a Tidings node of this version"
-        );
-        Ok(())
-    }
-
     /// Whether the node requires credentials.
     pub(crate) fn has_identities(&self) -> bool {
         self.info.auth_required
     }
 
-    /// Fails unless the node serves jobs, including delayed ones.
-    pub(crate) fn require_jobs(&self) -> anyhow::Result<()> {
-        ensure!(
-            self.info.tidings_job_times,
-            "this server has no jobs, or is too old: connect to a Tidings node of this version"
-        );
-        Ok(())
-    }
-
-    /// Fails unless the node serves claims, and thus serial jobs and requests for kept messages.
-    pub(crate) fn require_claims(&self, feature: &str) -> anyhow::Result<()> {
+    /// Fails unless the server is a node of release 0.5 or later, which says that it serves claims.
+    pub(crate) fn require(&self, feature: &str) -> anyhow::Result<()> {
         ensure!(
             self.info.tidings_claims,
-            "this server does not support {feature}: upgrade it to a Tidings node of this version"
+            "this server is not a Tidings node, or is too old for {feature}: upgrade it, or connect to another address"
         );
         Ok(())
     }

@@ -7,7 +7,6 @@ use serde::de::DeserializeOwned;
 use tidings::{Message, Topic};
 use tokio::time::sleep;
 
-use crate::cli::client::connection::Client;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::requests::{Requests, refusal_code};
 use crate::cli::client::retry::RetryArgs;
@@ -15,7 +14,7 @@ use crate::cli::output;
 
 /// Connects to the first node that works, and fails if none does.
 pub(super) async fn connect(args: ClientArgs, retry: RetryArgs) -> anyhow::Result<Requests> {
-    Requests::connect(args, retry, Client::require_jobs).await
+    Requests::connect(args, retry, |client| client.require("jobs")).await
 }
 
 /// Returns a request on a subject such as `list` or `get.ID`.

@@ -115,9 +115,7 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     }
     let copies = job.headers.get(COPIES).and_then(|text| text.parse().ok());
     let copies = copies.unwrap_or(JobOptions::default().copies.get());
-    let is_serial = job.headers.get(SERIAL).is_some();
-    // An older node refuses this subject, whereas it would ignore the header.
-    let verb = if is_serial {
+    let verb = if job.headers.get(SERIAL).is_some() {
         "serial"
     } else if times.is_timed() {
         "schedule"
@@ -128,9 +126,6 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     let submission = submission.with_headers(job.headers);
 
     let mut requests = connect(args.client, args.retry).await?;
-    if is_serial {
-        requests.client.require_claims("serial jobs")?;
-    }
     let receipt = store(&mut requests, &submission, is_key_new).await?;
     if receipt.duplicate && times.is_schedule() {
         output::write_stderr("this replaces the schedule of the same name, if it differs");

@@ -107,7 +107,7 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
 
 impl Worker {
     async fn subscribe(&self, client: &mut Client) -> anyhow::Result<()> {
-        client.require_jobs()?;
+        client.require("jobs")?;
         if self.command.is_some() {
             let stops = Pattern::parse("$TIDINGS.job.stops")?;
             client.subscribe(&stops, None).await?;

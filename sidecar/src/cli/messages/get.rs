@@ -26,7 +26,7 @@ pub(crate) struct GetArgs {
 
 pub(crate) async fn get(args: GetArgs) -> anyhow::Result<()> {
     let mut client = args.client.connect().await?;
-    client.require_claims("`tidings get`")?;
+    client.require("`tidings get`")?;
     let inbox = client.open_inbox().await?;
     let request = Message::new(format!("$TIDINGS.get.{}", args.topic).parse()?, "");
     let mut answer = client.request(request, &inbox, Duration::ZERO).await?;

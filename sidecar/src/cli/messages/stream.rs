@@ -14,7 +14,6 @@ use tidings::{Message, Topic};
 use tokio::io::{AsyncReadExt, stdin};
 use tokio::time::{Instant, timeout};
 
-use crate::cli::client::connection::Client;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::requests::{Requests, refusal_code};
 use crate::cli::client::retry::RetryArgs;
@@ -111,7 +110,7 @@ impl StreamCommand {
 }
 
 async fn write(args: WriteArgs) -> anyhow::Result<()> {
-    let mut node = connect(args.client, RetryArgs::default(), args.name.is_some()).await?;
+    let mut node = connect(args.client, RetryArgs::default()).await?;
     let mut options = json!({});
     if let Some(time) = args.wait_for_reader {
         options["wait_for_reader"] = format_duration(time).to_string().into();
@@ -161,11 +160,10 @@ async fn push_input(node: &mut Requests, opened: &Opened) -> anyhow::Result<()> 
 }
 
 async fn follow(args: FollowArgs) -> anyhow::Result<()> {
-    let is_named = args.id.as_ref().is_none_or(|id| id.name().is_some());
     let retry = RetryArgs {
         exit_with_node: !args.reconnect,
     };
-    let mut node = connect(args.client, retry, is_named).await?;
+    let mut node = connect(args.client, retry).await?;
     let id = match args.name {
         None => args.id.context("give the id or the name of a stream")?,
         Some(name) => {
@@ -216,7 +214,7 @@ fn check_whole(reader: &StreamReader, end: StreamEnd) -> anyhow::Result<()> {
 }
 
 async fn stop(StopArgs { name, client }: StopArgs) -> anyhow::Result<()> {
-    let mut node = connect(client, RetryArgs::default(), true).await?;
+    let mut node = connect(client, RetryArgs::default()).await?;
     let Stopped { stopped } = ask(&mut node, &format!("$TIDINGS.stream.stop.{name}"), "").await?;
     if !stopped {
         output::write_stderr(format_args!("no open stream has the name {name}"));
@@ -224,12 +222,8 @@ async fn stop(StopArgs { name, client }: StopArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn connect(args: ClientArgs, retry: RetryArgs, is_named: bool) -> anyhow::Result<Requests> {
-    let require = match is_named {
-        true => |client: &Client| client.require_claims("named streams"),
-        false => Client::require_streams,
-    };
-    Requests::connect(args, retry, require).await
+async fn connect(args: ClientArgs, retry: RetryArgs) -> anyhow::Result<Requests> {
+    Requests::connect(args, retry, |client| client.require("streams")).await
 }
 
 async fn ask<T: DeserializeOwned>(

@@ -19,7 +19,7 @@ struct PolicyKeys {
     schemas: Vec<SchemaRule>,
 }
 
-/// Everything that is signed. Nodes of release 0.4 ignore the keys.
+/// Everything that is signed.
 #[derive(Serialize)]
 pub(super) struct Source {
     #[serde(flatten)]
@@ -54,8 +54,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<(Source, String)> {
     let keys = file::read_token_keys(path, &mut values, &access)?;
     ensure!(
         keys.token_keys.is_empty() || !access.identities.is_empty(),
-        "in {source}: a policy with token_keys needs an identity, for example for your backend; \
-         without one, nodes of release 0.4 would admit everybody"
+        "in {source}: a policy with token_keys needs an identity, for example for your backend"
     );
     let PolicyKeys {
         node_roles,

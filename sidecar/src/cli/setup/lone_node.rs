@@ -40,7 +40,7 @@ impl LoneNode {
     }
 
     fn at(home: Place) -> Option<Self> {
-        // A member of release 0.4 has no record of its cluster.
+        // A data directory that release 0.4 has left has no record of its cluster.
         let is_member = [CLUSTER_RECORD, PEERS].map(|name| home.data_dir().join(name).exists());
         let running = Background::in_dir(&home.dir).running();
         let listeners = running.map(|(_, listeners)| listeners);

@@ -189,7 +189,7 @@ class Dialer:
             session.write(b"SUB $TIDINGS.senders senders\r\n")
         # The node describes itself again after its first pong, with the addresses of the other nodes.
         await round_trip()
-        if not session.info.get("tidings_stream_push"):
+        if not session.info.get("tidings_claims"):
             raise _NotANodeError
 
 

@@ -148,8 +148,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         ..timed.clone()
     };
     let serial = serial.describe(
-        "Like `submitJob`, but requires a serial key. A node of release 0.4 refuses this route, \
-         whereas it ignores the key on the others. The job may have a delay, but cannot recur.",
+        "Like `submitJob`, but requires a serial key. The job may have a delay, but cannot recur.",
     );
     table.add(serial, submit.layer(Extension(Start::Serial)));
     table.add(timed, submit.layer(Extension(Start::Timed)));

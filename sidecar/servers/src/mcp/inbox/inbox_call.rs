@@ -38,9 +38,6 @@ pub(crate) enum InboxAction {
         /// The agent's cursor. A result for it needs no confirmation.
         #[serde(default)]
         cursor: Option<String>,
-        /// Always true. Without it, a node of release 0.4 would count a gap as a missed message.
-        #[serde(default)]
-        knows_gaps: bool,
         /// See [`Wanted::whole`](super::reader::Wanted::whole).
         #[serde(default)]
         whole: bool,
@@ -66,7 +63,7 @@ pub(crate) enum InboxAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum InboxAnswer {
-    /// The data is the result. The braces make it an object in JSON, as release 0.4 expects.
+    /// The data is the result. The braces make it an object in JSON, as peers expect.
     Result {},
     /// The data is the sentence for the agent.
     Failed,
@@ -124,10 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn unused_fields_of_release_0_4_are_ignored() {
-        let reply = InboxReply::from_body("{\"result\":{\"rest\":0}}\n".into()).unwrap();
-        assert_eq!(reply.0, InboxAnswer::Result {});
-        let receive = r#"{"receive":{"messages_max":1,"from":0,"takes_parts":true}}"#;
+    fn unused_field_of_release_0_5_is_ignored() {
+        let receive = r#"{"receive":{"messages_max":1,"knows_gaps":true}}"#;
         serde_json::from_str::<InboxAction>(receive).unwrap();
     }
 }

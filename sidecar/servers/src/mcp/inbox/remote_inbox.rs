@@ -53,7 +53,6 @@ impl RemoteInbox<'_> {
         let action = InboxAction::Receive {
             messages_max: wanted.messages_max,
             cursor: wanted.cursor.map(|cursor| cursor.to_string()),
-            knows_gaps: true,
             whole: wanted.whole,
         };
         let Some(json) = self.ask_until_answered(call, action, wait).await? else {

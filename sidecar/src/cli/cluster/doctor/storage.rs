@@ -31,11 +31,6 @@ fn job_store(checkup: &CheckupAnswer) -> Option<Finding> {
             "Once that is resolved, the node opens the store by itself.",
         ),
         None if checkup.job_disk_full => ("The disk is full.".into(), "Free space or delete jobs."),
-        // Nodes of release 0.4 do not report the cause.
-        None if checkup.job_store_failing => (
-            "The disk is full, or the store of jobs cannot be opened.".into(),
-            "The node's log names the cause. On a full disk, free space or delete jobs.",
-        ),
         None => return None,
     };
     Some(fine("jobs", fact).fail(remedy))

@@ -109,7 +109,7 @@ async fn commands_that_an_older_node_would_misread_ask_for_an_upgrade() {
     let node = FakeNode::start("127.0.0.1").await;
     let server = node.0.local_addr().unwrap().to_string();
     let greeting = info(&json!({ "tidings_job_times": true })) + "PONG\r\n";
-    for command in ["claim t", "get t", "job submit t x --serial=k"] {
+    for command in ["claim t", "get t", "job submit t x", "stream write"] {
         let arguments: Vec<_> = command.split(' ').chain(["--server", &server]).collect();
         let command = Running::start(tidings(&arguments));
         let _connection = node.greet(&greeting).await;

@@ -48,7 +48,7 @@ fn keys_of_a_node_stay_within_the_policy_and_no_secret_is_shown() {
 }
 
 #[test]
-fn policy_that_would_leave_older_nodes_open_is_refused() {
+fn policy_with_token_keys_but_no_identity_is_refused() {
     let ca = Ca::create();
     fs::write(ca.at("policy.toml"), key(&ca, "chat")).unwrap();
     let checked = tidings(&["policy", "check", &ca.at("policy.toml")])
