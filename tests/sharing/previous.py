@@ -27,14 +27,13 @@ async def previous_caller_gets_only_its_tools_and_its_call_outlasts_sigterm(worl
         assert await sharer.process.wait() == 0
 
 
-async def previous_node_or_sharer_does_not_ignore_the_tools_of_a_role(world: World) -> None:
+async def previous_node_or_sharer_applies_the_tools_of_a_role(world: World) -> None:
     for of_node, of_sharer in ((PREVIOUS, TIDINGS), (TIDINGS, PREVIOUS)):
         node = await world.node(CONFIG, of_node)
-        sharer = await node.share(token="gpu", tidings=of_sharer)
-        with contextlib.suppress(ExceptionGroup):
-            async with node.host(token="ada") as host:
-                await call(host, "echo")
-        assert "calls" not in sharer.log.read_text()
+        await node.share(server=[*PUPPET, "echo wait"], token="gpu", tidings=of_sharer)
+        async with node.host(token="ada") as host:
+            assert [tool.name for tool in (await host.list_tools()).tools] == ["wait"]
+            assert "allowed tools" in await error_of(call(host, "echo"))
         async with node.host(token="gpu") as host:
             await call(host, "echo")
 
@@ -66,6 +65,6 @@ async def sharers_and_callers_of_both_releases_work_together(world: World) -> No
 main(
     sharers_and_callers_of_both_releases_work_together,
     previous_caller_gets_only_its_tools_and_its_call_outlasts_sigterm,
-    previous_node_or_sharer_does_not_ignore_the_tools_of_a_role,
+    previous_node_or_sharer_applies_the_tools_of_a_role,
     callers_of_both_releases_avoid_a_failing_sharer,
 )

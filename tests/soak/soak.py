@@ -41,7 +41,7 @@ limits.stream_kept = "{RETENTION_SECONDS}s"
 class Soak:
     def __init__(self, nodes: list[Node]) -> None:
         self.nodes = nodes
-        self.turns = Turns()
+        self.turns = Turns(nodes)
         self.visits = asyncio.TaskGroup()
         self.loads: dict[str, asyncio.Task[None]] = {}
         self.memory = {node: Footprint() for node in nodes}
@@ -61,7 +61,7 @@ class Soak:
             residents = [tasks.create_task(reside(node, self.turns.work)) for node in self.nodes]
             await wait_for_residents(self.nodes)
             async with churn_on(self.nodes) as churn, self.visits:
-                self.begin([*Visitors(self.nodes).loads(), churn.load()])
+                self.begin([*Visitors(self.nodes).loads(), *self.turns.loads(), churn.load()])
                 for interval in range(TOTAL_SECONDS // INTERVAL_SECONDS):
                     await self.run_interval(interval, churn)
                 for load in self.loads.values():
@@ -138,11 +138,6 @@ class Soak:
             await restart(node, stop_signal)
         await wait_for_residents(self.nodes)
         self.calm_since = time.monotonic()
-        if event == "upgrade":
-            self.turns.nodes.append(node)
-            # Two nodes are enough to take turns, so these loads also meet a node of the previous release.
-            if len(self.turns.nodes) == 2:
-                self.begin(self.turns.loads())
         return f"{event} {node.name}"
 
     def summarise(self) -> None:

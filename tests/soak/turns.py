@@ -1,4 +1,4 @@
-"""Visitors that take turns by means of claims, serial jobs and named streams, which the previous release lacks."""
+"""Visitors that take turns by means of claims, serial jobs and named streams."""
 
 import asyncio
 import contextlib
@@ -46,9 +46,8 @@ class Sequence:
 
 
 class Turns:
-    def __init__(self) -> None:
-        self.nodes: list[Node] = []
-        """The upgraded nodes. Visitors connect only to these, but serial jobs run on all nodes."""
+    def __init__(self, nodes: list[Node]) -> None:
+        self.nodes = nodes
         self.sequences: dict[str, Sequence] = {}
 
     def loads(self) -> list[Load]:

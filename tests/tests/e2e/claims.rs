@@ -100,7 +100,7 @@ async fn claim_that_needs_a_majority_never_has_two_holders() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_the_previous_release_reach_the_holder() -> Result<()> {
+async fn claim_passes_to_a_node_of_the_previous_release() -> Result<()> {
     let cluster = Cluster::up(3)?;
     cluster.stop("n3")?;
     cluster.start_as("n3", &previous_binary()?)?;
@@ -108,12 +108,12 @@ async fn clients_of_the_previous_release_reach_the_holder() -> Result<()> {
     let request = format!("{LONG_TTL}.planner");
     let mut first = Claim::at(&cluster, 1, &request).await?;
     first.held().await?;
-    let mut second = Claim::at(&cluster, 2, &request).await?;
+    let mut second = Claim::at(&cluster, 3, &request).await?;
     wait_for_line(&cluster, 2).await?;
     first.is_reached_from(&cluster, 3).await?;
     first.release().await?;
     second.held().await?;
-    second.is_reached_from(&cluster, 3).await?;
+    second.is_reached_from(&cluster, 2).await?;
     cluster.down()
 }
 

@@ -74,7 +74,7 @@ async fn turns_neither_overlap_nor_swap_although_workers_die_and_nodes_drain() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_of_the_previous_release_runs_serial_jobs_in_turn_but_holds_none() -> Result<()> {
+async fn node_of_the_previous_release_holds_serial_jobs_and_runs_them_in_turn() -> Result<()> {
     const SUBMIT: &str = "$TIDINGS.job.serial.chat";
     let cluster = Cluster::up(3)?;
     cluster.stop("n3")?;
@@ -91,12 +91,9 @@ async fn node_of_the_previous_release_runs_serial_jobs_in_turn_but_holds_none() 
             .await?;
         Ok(serde_json::from_slice(&answer.payload)?)
     };
-    let refusal = submit(3, 0).await?;
-    ensure!(refusal["code"] == "invalid", "{refusal}");
-
     let mut receipts = Vec::new();
     for turn in 0..6 {
-        receipts.push(submit(1 + turn % 2, turn).await?);
+        receipts.push(submit(1 + turn % 3, turn).await?);
     }
     let old = Agent::connect(&cluster, &[3]).await?;
     let is_complete = |page: &Value| page["unanswered"].as_array().is_some_and(Vec::is_empty);
@@ -114,12 +111,11 @@ async fn node_of_the_previous_release_runs_serial_jobs_in_turn_but_holds_none() 
 
     let mut worker = Inbox::open(&cluster.node(3)?, WORK).await?;
     run_in_turn(&mut worker, 0..3).await?;
-    // From now on, only the old node could take a second copy.
+    // From now on, only the old node can take a second copy.
     cluster.stop("n2")?;
     let receipt = submit(1, 6).await?;
-    ensure!(receipt["copies"] == 1, "{receipt}");
-    ensure!(cluster.metric(&[3], "tidings_job_copies").await? == 0.0);
-    run_in_turn(&mut worker, 3..7).await?;
+    ensure!(receipt["copies"] == 2, "{receipt}");
+    run_in_turn(&mut worker, 3..5).await?;
     ensure!(
         cluster
             .metric(&[1, 3], "tidings_link_violations_total")
@@ -128,10 +124,7 @@ async fn node_of_the_previous_release_runs_serial_jobs_in_turn_but_holds_none() 
     );
 
     cluster.stop("n1")?;
-    let page = old
-        .ask("list", HeaderMap::new(), "", 0, is_complete)
-        .await?;
-    ensure!(page["jobs"].as_array().is_some_and(Vec::is_empty), "{page}");
+    run_in_turn(&mut worker, 5..7).await?;
     cluster.down()
 }
 

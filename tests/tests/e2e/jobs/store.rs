@@ -68,7 +68,7 @@ async fn store_of_the_previous_release_opens_whole() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn previous_release_refuses_a_store_with_serial_jobs_and_leaves_it_whole() -> Result<()> {
+async fn previous_release_opens_a_store_with_serial_jobs() -> Result<()> {
     for end in [Cluster::stop, Cluster::kill] {
         let cluster = Cluster::up(1)?;
         let agent = Agent::connect(&cluster, &[1]).await?;
@@ -82,14 +82,6 @@ async fn previous_release_refuses_a_store_with_serial_jobs_and_leaves_it_whole()
         }
         end(&cluster, "n1")?;
         cluster.start_as("n1", &previous_binary()?)?;
-        wait_until("the log says to upgrade", async || {
-            let log = cluster.log("n1").unwrap_or_default();
-            log.contains("a later version has written it in format 3; upgrade this node")
-        })
-        .await;
-        cluster.stop("n1")?;
-
-        cluster.start("n1")?;
         cluster.wait_agreed(&[1]).await?;
         run_in_order(&cluster.node(1)?.connect().await?).await?;
         ensure!(cluster.metric(&[1], "tidings_job_store_damaged").await? == 0.0);

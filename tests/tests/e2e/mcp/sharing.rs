@@ -44,7 +44,7 @@ fn hosts_and_servers_of_both_revisions_work_together_in_one_process() -> Result<
 }
 
 #[test]
-fn previous_release_avoids_failing_sharers_and_cannot_ignore_lists_of_tools() -> Result<()> {
+fn previous_release_avoids_failing_sharers_and_obeys_lists_of_tools() -> Result<()> {
     let mut command = tests_in("previous.py")?;
     command.env("TIDINGS_PREVIOUS_BIN", previous_binary()?);
     Program::start(command)?.finish().map(drop)
