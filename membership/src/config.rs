@@ -38,8 +38,7 @@ pub struct Config {
     /// sooner and costs traffic.
     pub interval: Time<10, 10_000>,
     /// How long a node gathers further changes after an update of its gossip state. Default 1 ms, up to
-    /// 1 s. It delays topic descriptions, and subscriptions only for peers that get them by gossip: those
-    /// of release 0.4, and those without a link.
+    /// 1 s. It delays topic descriptions, but not the subscriptions that linked peers get.
     pub coalesce: Time<0, 1_000>,
     /// How long a node must be silent before it can count as down. Default 1 s, from
     /// `interval` to 1 min, but a node always gets five intervals. Choose more than the longest pause
@@ -55,13 +54,13 @@ pub struct Config {
     /// to 10 min. This heals partitions that last longer than `dead_node_grace`; a
     /// longer interval heals them later.
     pub rejoin_interval: Time<10, 600_000>,
-    /// The number of buckets that hold this node's topics in gossip. Default and maximum 1,024, minimum 1.
-    /// Gossip sends a changed bucket as a whole, so it costs more with fewer buckets. Fewer than 128 also
-    /// leave less room for memberships. Nodes may use different numbers.
+    /// The number of buckets that hold this node's topics in gossip. Default 128, 1 to 1,024.
+    /// Gossip sends a changed bucket as a whole, so a change costs more bytes with fewer buckets. But each bucket has a
+    /// signature, which every peer checks. Fewer than 128 leave less room in gossip. Nodes may use different numbers.
     pub buckets: Count<1, BUCKETS_MAX>,
     /// The most bytes that this node's memberships may count. Default 64,000,000, from 1,000 to
-    /// 4,000,000,000, but at most 5,000,000 while the cluster has a node of release 0.4. The default holds
-    /// about 1,300,000 memberships, each of its own topic with a name of 20 letters. A join beyond it fails
+    /// 4,000,000,000. The default holds about
+    /// 1,300,000 memberships, each of its own topic with a name of 20 letters. A join beyond it fails
     /// with [`JoinError::Full`](crate::JoinError::Full).
     pub memberships_bytes_max: Count<1_000, MEMBERSHIPS_BYTES_MAX>,
     /// The most bytes that the memberships of all other nodes together may count. Default 400,000,000, from
@@ -76,7 +75,8 @@ pub struct Config {
     /// less.
     pub eager_peers_max: Count<1, 1_024>,
     /// How many bytes of gossip updates a node sends per second, counting each once for each peer. Default
-    /// 8 MiB, 64 KiB to 1 GiB. Further updates wait. Lower it if peers of release 0.4 are behind slow links.
+    /// 8 MiB, 64 KiB to 1 GiB. Further updates wait. Lower it if topic descriptions change often and
+    /// links are slow. Subscriptions have a much smaller budget of their own.
     pub change_bytes_per_second_max: Count<65_536, { 1 << 30 }>,
 }
 
@@ -146,7 +146,7 @@ impl Default for Config {
             heartbeat_nodes_max: Count::of::<16>(),
             dead_node_grace: Time::of_ms::<600_000>(),
             rejoin_interval: Time::of_ms::<1_000>(),
-            buckets: Count::MAX,
+            buckets: Count::of::<128>(),
             memberships_bytes_max: Count::of::<64_000_000>(),
             peer_memberships_bytes_max: Count::of::<400_000_000>(),
             address_book_max: Count::of::<1_024>(),

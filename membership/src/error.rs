@@ -156,9 +156,7 @@ pub enum GossipError {
 /// Says how to raise the limit on a node's memberships from this value.
 fn more_room(bytes_max: usize) -> &'static str {
     match bytes_max {
-        CHECKPOINT_BYTES_MAX => {
-            "upgrade all nodes of release 0.4 and check gossip.memberships_bytes_max"
-        }
+        CHECKPOINT_BYTES_MAX => "raise gossip.memberships_bytes_max and use change streams",
         _ => "raise gossip.memberships_bytes_max",
     }
 }

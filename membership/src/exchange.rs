@@ -1,8 +1,8 @@
 //! Reconciles the gossip states with one peer at a time, by chitchat's protocol.
 //!
 //! A *Syn* carries a digest of the sender's states. The *SynAck* has the peer's digest and what the sender
-//! lacks, and the *Ack* what the peer lacks. A long digest is cut into *pages*, each for a range of names, and
-//! each SynAck leads to the Syn of the next page. So no message limits the size of the cluster.
+//! lacks, and the *Ack* what the peer lacks. The [`engine`](crate::engine) computes the digests and deltas. A long
+//! digest is cut into *pages*, each for a range of names, and each SynAck leads to the Syn of the next page.
 //!
 //! A node passes on the state of another node unasked only while it has first-hand evidence that this
 //! node runs. So a node that has ended is never introduced to anybody, and vanishes as its peers forget it.
@@ -16,31 +16,37 @@ pub(crate) mod test_node;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use itertools::Itertools;
-use tidings_identity::{ClusterName, NodeRun};
+use tidings_identity::{ClusterName, NodeId, NodeRun};
 use tokio::time::Instant;
 
 use crate::credentials::Keyring;
+use crate::engine::Engine;
+use crate::engine::state::State;
 use crate::exchange::long_answers::LongAnswers;
 use crate::fault::Fault;
 use crate::guard::Guard;
-use crate::states::{State, States};
+use crate::pipe::GOSSIP_BYTES_MAX;
 use crate::wire::gossip_message::{
-    DeltaWriter, DigestEntry, GossipMessage, MessageKind, NodeDelta, write_syn,
+    DeltaWriter, DigestEntry, GossipMessage, MessageKind, ValueRef, write_syn,
 };
 use crate::wire::heartbeat::HeartbeatSource;
 use crate::wire::message_error::MessageError;
 use crate::wire::name_range::NameRange;
 
 /// One node's side of all exchanges.
-#[derive(Debug)]
 pub(crate) struct Exchange {
     cluster: ClusterName,
-    pub(crate) states: States,
+    pub(crate) engine: Engine,
     pub(crate) guard: Guard,
     long_answers: LongAnswers,
+    /// The incarnations that have had a link, but whose states have not arrived.
+    expected: BTreeMap<NodeId, NodeRun>,
+    /// The names whose states have changed since they were last taken.
+    changed: BTreeSet<NodeId>,
     /// Whether this node has ever had all states that some peer passes on.
     pub(crate) has_caught_up: bool,
 }
@@ -57,16 +63,16 @@ pub(crate) struct Received {
     pub(crate) confirmed: u64,
     /// The number of dropped parts, by [`Fault`].
     pub(crate) dropped: [u64; Fault::ALL.len()],
-    /// The changes that were dropped because of the memory limits.
-    pub(crate) without_room: Vec<NodeDelta>,
+    /// The nodes whose changes were dropped because of the limits on states.
+    pub(crate) without_room: Vec<NodeRun>,
 }
 
 /// Tells whether this node has first-hand evidence that an incarnation runs.
-pub(crate) type IsRunning<'a> = &'a dyn Fn(&NodeRun) -> bool;
+pub(crate) type IsRunning<'a> = &'a (dyn Fn(&NodeRun) -> bool + Sync);
 
 impl Exchange {
-    /// Creates the exchange of one incarnation. A node without credentials accepts nothing.
-    pub(crate) fn new(
+    /// Starts the exchange of one incarnation. A node without credentials accepts nothing.
+    pub(crate) async fn start(
         cluster: ClusterName,
         local_run: NodeRun,
         heartbeat: Option<HeartbeatSource>,
@@ -74,37 +80,54 @@ impl Exchange {
     ) -> Self {
         Self {
             guard: Guard::new(cluster.clone(), local_run.clone(), heartbeat, keyring),
-            states: States::new(local_run),
+            engine: Engine::start(local_run).await,
             cluster,
             long_answers: LongAnswers::default(),
+            expected: BTreeMap::new(),
+            changed: BTreeSet::new(),
             has_caught_up: false,
         }
     }
 
-    /// Whether an incarnation is known to read ranges and refusals.
-    pub(crate) fn is_of_this_release(&self, run: &NodeRun) -> bool {
-        let state = self.states.get(run);
-        state.is_some_and(|state| !state.is_of_release_0_4())
+    /// Records that an incarnation has a link. Digests then ask for its state, which may say that it has left.
+    pub(crate) fn expect(&mut self, run: &NodeRun) {
+        if self.engine.is_newest(run) {
+            self.expected.insert(run.node.clone(), run.clone());
+        }
     }
 
-    /// Returns a Syn about the first page of a range. Without a range, it has chitchat's format and is about
-    /// all names. `to` is `None` if the peer is unknown.
-    pub(crate) fn request(
+    /// Drops everything about an incarnation. A later one stays.
+    pub(crate) fn forget(&mut self, run: &NodeRun) {
+        self.stop_expecting(run);
+        self.engine.forget(run);
+    }
+
+    /// Returns the names whose states have changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Lets all states count as changed.
+    pub(crate) fn touch_all(&mut self) {
+        self.changed = self.engine.names().cloned().collect();
+    }
+
+    /// Returns a Syn about the first page of a range. `to` is `None` if the peer is unknown.
+    pub(crate) async fn request(
         &mut self,
         to: Option<&NodeRun>,
-        range: Option<&NameRange>,
-        is_running: IsRunning<'_>,
+        range: &NameRange,
         now: Instant,
     ) -> Vec<u8> {
-        let (range, digest) = self.digest(to, range, is_running, now);
-        write_syn(&range, &digest, self.cluster.as_str())
+        let (page, digest) = self.first_page(to, range, now).await;
+        write_syn(&page, &digest, self.cluster.as_str())
     }
 
     /// Applies a peer's message.
     ///
     /// # Errors
     /// When the message is malformed or forged. No state has changed.
-    pub(crate) fn receive(
+    pub(crate) async fn receive(
         &mut self,
         from: &NodeRun,
         bytes: &[u8],
@@ -112,10 +135,12 @@ impl Exchange {
         now: Instant,
     ) -> Result<Received, MessageError> {
         let mut message = GossipMessage::read(bytes, self.cluster.as_str())?;
-        let outcome = self.guard.filter(from, &mut message, &self.states, now)?;
+        let outcome = self.guard.filter(from, &mut message, &self.engine, now)?;
         let has_news = !message.delta.is_empty();
         for changes in message.delta.drain(..) {
-            self.states.apply(changes);
+            self.stop_expecting(&changes.node);
+            self.changed.insert(changes.node.node.clone());
+            self.engine.apply(changes).await;
         }
         // A range is repeated only after progress, or two nodes without news would ask each other forever.
         let next = match outcome.is_unfinished || has_news && message.may_be_truncated {
@@ -123,9 +148,9 @@ impl Exchange {
             false if message.kind == MessageKind::SynAck => message.range.rest(),
             false => None,
         };
-        let local_run = &self.states.local.run;
+        let local_run = self.engine.local().run;
         let is_known = |entry: &DigestEntry| {
-            entry.node == *local_run || self.states.get(&entry.node).is_some()
+            entry.node == *local_run || self.engine.get(&entry.node).is_some()
         };
         self.has_caught_up = self.has_caught_up
             || match message.kind {
@@ -137,7 +162,7 @@ impl Exchange {
         let listed = message.digest.iter().find(|entry| entry.node == *local_run);
         Ok(Received {
             confirmed: listed.map_or(0, |entry| entry.version),
-            answer: self.answer(from, &message, is_running, now),
+            answer: self.answer(from, &message, is_running, now).await,
             next,
             has_news,
             dropped: outcome.dropped,
@@ -145,7 +170,14 @@ impl Exchange {
         })
     }
 
-    fn answer(
+    fn stop_expecting(&mut self, run: &NodeRun) {
+        let expected = self.expected.get(&run.node);
+        if expected.is_some_and(|expected| expected.incarnation <= run.incarnation) {
+            self.expected.remove(&run.node);
+        }
+    }
+
+    async fn answer(
         &mut self,
         to: &NodeRun,
         message: &GossipMessage,
@@ -155,138 +187,153 @@ impl Exchange {
         match message.kind {
             MessageKind::Syn if self.long_answers.is_repetition(&to.node, message, now) => None,
             MessageKind::Syn => {
-                let takes_pages = !message.range.is_all() || self.is_of_this_release(to);
-                let range = takes_pages.then_some(&message.range);
-                let (range, digest) = self.digest(Some(to), range, is_running, now);
-                let lacking = self.lacking(to, &range, &message.digest, is_running);
-                let answer = fill(DeltaWriter::syn_ack(&range, &digest), &lacking);
+                let (page, digest) = self.first_page(Some(to), &message.range, now).await;
+                let offered = self.offered(to, &page, &message.digest, is_running);
+                let writer = DeltaWriter::syn_ack(&page, &digest);
+                let answer = self.fill(writer, &offered).await;
                 // After an answer without values, the peer may repeat its Syn in order to send more.
-                if !lacking.is_empty() {
+                if !offered.is_empty() {
                     self.long_answers
                         .record(&to.node, message, answer.len(), now);
                 }
                 Some(answer)
             }
             MessageKind::SynAck => {
-                let lacking = self.lacking(to, &message.range, &message.digest, is_running);
-                (!lacking.is_empty()).then(|| fill(DeltaWriter::ack(&message.range), &lacking))
+                let offered = self.offered(to, &message.range, &message.digest, is_running);
+                if offered.is_empty() {
+                    return None;
+                }
+                Some(self.fill(DeltaWriter::ack(&message.range), &offered).await)
             }
             MessageKind::Ack => None,
         }
     }
 
-    /// Returns the digest of the first page of a range, and that page. Without a range, it is about all
-    /// names, and lists as many as fit.
+    /// Returns the first page of a range, and its part of the digest.
     ///
     /// A node that has left is listed only to itself, which thereby learns that its departure is known.
-    fn digest(
+    async fn first_page(
         &mut self,
         to: Option<&NodeRun>,
-        range: Option<&NameRange>,
-        is_running: IsRunning<'_>,
+        range: &NameRange,
         now: Instant,
     ) -> (NameRange, Vec<DigestEntry>) {
-        let all = NameRange::default();
-        let local_run = &self.states.local.run;
-        let is_party = |run: &NodeRun| run == local_run || Some(run) == to;
-        let states = self.states.in_range(range.unwrap_or(&all));
-        let listed = states.filter(|state| !state.has_left() || is_party(&state.run));
-        let known = listed.map(|state| (&state.run, state.version()));
-        let expected = self.states.expected_in(range.unwrap_or(&all));
-        let entries = known.merge(expected.map(|run| (run, 0)));
-        let entries = entries.map(|(run, version)| DigestEntry::new(run, version));
-        let (page, mut digest, room) = match range {
-            Some(range) => {
-                let (mut digest, next, _) = take_fitting(entries, PAGE_BYTES_MAX);
-                let page = next.map_or_else(|| range.clone(), |next| range.before(&next.node.node));
-                // Two incarnations of one name must be on the same page.
-                digest.retain(|entry| page.contains(&entry.node.node));
-                (page, digest, RECEIPTS_BYTES_MAX)
-            }
-            None => {
-                let mut entries: Vec<_> = entries.collect();
-                entries.sort_by_cached_key(|it| (!is_party(&it.node), !is_running(&it.node)));
-                let (mut digest, _, room) = take_fitting(entries, UNPAGED_BYTES_MAX);
-                digest.sort_unstable_by(|one, other| one.node.cmp(&other.node));
-                (NameRange::default(), digest, room)
-            }
-        };
+        let local_run = self.engine.local().run.clone();
+        let is_party = |run: &NodeRun| *run == local_run || Some(run) == to;
+        let all = self.engine.digest(range).await;
+        let listed = all.filter(|(state, _)| !state.has_left() || is_party(state.run));
+        let known = listed.map(|(state, version)| (state.run, version));
+        let expected = self.expected.range::<str, _>(range.bounds());
+        let entries = known.merge(expected.map(|(_, run)| (run, 0)));
+        let (page, mut digest) = cut_page(range, entries);
         let name = to.map(|run| &run.node);
-        self.guard.complete(name, &mut digest, (&page, room), now);
+        self.guard
+            .complete(name, &mut digest, (&page, RECEIPTS_BYTES_MAX), now);
         (page, digest)
     }
 
-    /// Returns the states in a range that a peer with this digest should get, each with the version that it has.
+    /// Returns the states in a range that a peer with this digest may get, each with the version that it has.
     ///
     /// This node's own state comes first. The others have an order that differs from node to node, so that
     /// peers which answer a joining node at the same time do not repeat each other.
-    fn lacking<'a>(
-        &'a self,
+    fn offered(
+        &self,
         to: &NodeRun,
-        range: &'a NameRange,
+        range: &NameRange,
         digest: &[DigestEntry],
         is_running: IsRunning<'_>,
-    ) -> Vec<(&'a State, u64)> {
-        let local_run = &self.states.local.run;
-        let lacks = |state: &'a State| {
-            let run = &state.run;
-            let end = digest.partition_point(|entry| entry.node.node <= run.node);
-            let of_name = digest[..end].iter().rev();
-            let mut of_name = of_name.take_while(|entry| entry.node.node == run.node);
-            let latest = of_name.clone().next().map(|entry| entry.node.incarnation);
-            let known = match of_name.find(|entry| entry.node == *run) {
-                Some(entry) => entry.version,
-                // A peer learns of any later incarnation of a node that it knows, including itself.
-                None if latest.is_some_and(|latest| latest < run.incarnation) => 0,
-                None if latest.is_none()
-                    && (run == local_run || !state.has_left() && is_running(run)) =>
-                {
-                    0
-                }
-                None => return None,
-            };
-            (known < state.version() && run != to).then_some((state, known))
+    ) -> Vec<Offer> {
+        let local_run = self.engine.local().run;
+        let offer = |state: State<'_>| {
+            let run = state.run;
+            let may_be_introduced = || run == local_run || !state.has_left() && is_running(run);
+            let known = known_version(digest, run).or_else(|| may_be_introduced().then_some(0))?;
+            (known < state.version() && run != to).then(|| Offer {
+                run: run.clone(),
+                known,
+                version: state.version(),
+                bytes: state.values_after(known).map(ValueRef::bytes).sum(),
+            })
         };
-        let mut lacking: Vec<_> = self.states.in_range(range).filter_map(lacks).collect();
+        let mut offered: Vec<_> = self.engine.in_range(range).filter_map(offer).collect();
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        lacking.sort_by_cached_key(|(state, _)| {
-            (
-                state.run != *local_run,
-                hasher.hash_one((local_run, &state.run)),
-            )
+        offered.sort_by_cached_key(|Offer { run, .. }| {
+            (run != local_run, hasher.hash_one((local_run, run)))
         });
-        lacking
+        offered
+    }
+
+    /// Completes a message with the engine's delta for these states.
+    ///
+    /// chitchat would choose the same states on every node. So it is asked for them in their order, each time
+    /// for as many as fit into one message.
+    async fn fill(&mut self, mut writer: DeltaWriter, mut offered: &[Offer]) -> Vec<u8> {
+        while !offered.is_empty() {
+            let mut bytes = 0;
+            let fitting = offered.iter().take_while(|offer| {
+                bytes += offer.bytes;
+                bytes <= GOSSIP_BYTES_MAX
+            });
+            let (batch, rest) = offered.split_at(fitting.count().max(1));
+            offered = rest;
+            let known: Vec<_> = batch
+                .iter()
+                .map(|offer| (&offer.run, offer.known))
+                .collect();
+            for changes in self.engine.delta(&known).await {
+                let is_cut = batch.len() == 1 && changes.version < batch[0].version;
+                if !writer.add(&changes) || is_cut {
+                    return writer.finish();
+                }
+            }
+        }
+        writer.finish()
     }
 }
 
-/// Returns a message with as many of these states as fit, each from its version on.
-fn fill(mut writer: DeltaWriter, states: &[(&State, u64)]) -> Vec<u8> {
-    for &(state, known) in states {
-        if !writer.add(&state.run, known, &state.values_after(known)) {
-            break;
-        }
-    }
-    writer.finish()
+/// A state of which a peer lacks values, and which it may get.
+struct Offer {
+    run: NodeRun,
+    /// The version that the peer has.
+    known: u64,
+    /// The present version, and the size of the values that lead to it.
+    version: u64,
+    bytes: usize,
 }
 
-/// Returns the first entries that fit into `room` bytes, the next one, and the bytes that remain.
-fn take_fitting(
-    entries: impl IntoIterator<Item = DigestEntry>,
-    mut room: usize,
-) -> (Vec<DigestEntry>, Option<DigestEntry>, usize) {
-    let mut fitting = Vec::new();
-    for entry in entries {
-        match room.checked_sub(DigestEntry::bytes(&entry.node)) {
-            Some(left) => room = left,
-            None => return (fitting, Some(entry), room),
+/// Returns the version of a state that a digest asks to continue from, or `None` if it lacks the name.
+fn known_version(digest: &[DigestEntry], run: &NodeRun) -> Option<u64> {
+    let end = digest.partition_point(|entry| entry.node.node <= run.node);
+    let of_name = digest[..end].iter().rev();
+    let mut of_name = of_name.take_while(|entry| entry.node.node == run.node);
+    let latest = of_name.clone().next()?.node.incarnation;
+    Some(match of_name.find(|entry| entry.node == *run) {
+        Some(entry) => entry.version,
+        // A peer learns of any later incarnation of a node that it knows, including itself.
+        None if latest < run.incarnation => 0,
+        None => DigestEntry::NOTHING_WANTED,
+    })
+}
+
+/// Returns the part of a range whose versions fit into a page, and their entries.
+fn cut_page<'a>(
+    range: &NameRange,
+    versions: impl Iterator<Item = (&'a NodeRun, u64)>,
+) -> (NameRange, Vec<DigestEntry>) {
+    let mut entries: Vec<DigestEntry> = Vec::new();
+    let mut bytes = 0;
+    for (run, version) in versions {
+        bytes += DigestEntry::bytes(run);
+        if bytes > PAGE_BYTES_MAX {
+            // Two incarnations of one name must be on the same page.
+            entries.retain(|entry| entry.node.node != run.node);
+            return (range.before(&run.node), entries);
         }
-        fitting.push(entry);
+        entries.push(DigestEntry::new(run, version));
     }
-    (fitting, None, room)
+    (range.clone(), entries)
 }
 
 /// The longest page. With its receipts, it leaves room in a SynAck for the largest bucket.
 const PAGE_BYTES_MAX: usize = 12_000;
 const RECEIPTS_BYTES_MAX: usize = 4_000;
-/// The longest digest for a peer that may not read pages. It leaves room for the longest certificate.
-const UNPAGED_BYTES_MAX: usize = 56_000;

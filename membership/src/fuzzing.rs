@@ -10,7 +10,7 @@ use crate::changes::reader::{PeerCopy, Resumption};
 use crate::changes::room::Room;
 use crate::config::{BUCKET_BYTES_MAX, Config};
 use crate::exchange::Exchange;
-use crate::exchange::test_node::{TestNode, cluster, keyring, prove_sound, run};
+use crate::exchange::test_node::{TestNode, cluster, keyring, prove_sound, run, run_paused};
 use crate::members::footprint::Footprint;
 use crate::members::size::bucket_text_bytes;
 use crate::wire::gossip_message::GossipMessage;
@@ -36,14 +36,14 @@ pub fn packed(input: &[u8]) {
 /// Feeds gossip messages to a node. Each message follows its length in two bytes, low byte first.
 /// Gossip must continue, and another node must accept all that this one then sends.
 pub fn gossip(input: &[u8]) {
-    prove_sound(&mut node_after(input));
+    run_paused(async { prove_sound(&mut node_after(input).await).await });
 }
 
 /// Returns a node that has received the messages of this input.
-fn node_after(input: &[u8]) -> TestNode {
-    let (mut tested, mut peer) = (TestNode::start(1, 1), SigningPeer::default());
+async fn node_after(input: &[u8]) -> TestNode {
+    let (mut tested, mut peer) = (TestNode::start(1, 1).await, SigningPeer::default());
     for message in messages(input) {
-        tested.receive(&run(2, 1), peer.sign(message));
+        tested.receive(&run(2, 1), peer.sign(message)).await;
     }
     tested
 }
@@ -51,7 +51,11 @@ fn node_after(input: &[u8]) -> TestNode {
 /// Feeds gossip messages, written as for [`gossip`], to the parsers and the guard, without signing them.
 /// The node must be able to parse each of its answers.
 pub fn guard(input: &[u8]) {
-    let mut exchange = Exchange::new(cluster(), run(1, 1), None, keyring(1));
+    run_paused(feed_guard(input));
+}
+
+async fn feed_guard(input: &[u8]) {
+    let mut exchange = Exchange::start(cluster(), run(1, 1), None, keyring(1)).await;
     for message in messages(input) {
         if let Some(Ok(probe)) = Probe::read(message) {
             assert_eq!(probe.write(), message);
@@ -62,7 +66,9 @@ pub fn guard(input: &[u8]) {
         if let Some(Ok(refusal)) = Refusal::read(message) {
             assert_eq!(refusal.write(), message);
         }
-        let received = exchange.receive(&run(2, 1), message, &|_| true, Instant::now());
+        let received = exchange
+            .receive(&run(2, 1), message, &|_| true, Instant::now())
+            .await;
         if let Some(answer) = received.ok().and_then(|received| received.answer) {
             assert!(GossipMessage::read(&answer, cluster().as_str()).is_ok());
         }
@@ -156,7 +162,7 @@ mod tests {
     #[test]
     fn the_records_of_the_fuzzer_reach_the_gossip_state() {
         let input = include_bytes!("../../tests/fuzz/seeds/gossip/signed_updates");
-        let state = node_after(input).state_of(&run(2, 1));
+        let state = run_paused(async { node_after(input).await.state_of(&run(2, 1)) });
         assert_eq!(state.map(|(version, _)| version), Some(6));
     }
 

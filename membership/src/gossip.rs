@@ -15,7 +15,6 @@ mod sink_feed;
 mod transfers;
 mod update_size;
 mod waits;
-pub(crate) mod write_barrier;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,19 +30,19 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::changes::reader::StreamEvent;
+use crate::checkpoint::budget::Budget;
 use crate::config::Config;
 use crate::credentials::Keyring;
 use crate::event::EventSink;
 use crate::exchange::Exchange;
 use crate::fault::Fault;
-use crate::gossip::compaction::Compaction;
+use crate::gossip::compaction::{compact, drop_checkpoint};
 use crate::gossip::messenger::{Followup, Messenger};
 use crate::gossip::port::Arrival;
 use crate::gossip::publisher::Publisher;
-use crate::gossip::shared::GossipShared;
+use crate::gossip::shared::{GossipShared, Written};
 use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::waits::{align, at, changed_in, every};
-use crate::gossip::write_barrier::{WriteBarrier, Written};
 use crate::limits::Limit;
 use crate::links::Links;
 use crate::peers::Peers;
@@ -59,8 +58,6 @@ pub(crate) struct Gossip {
     config: Config,
     pub(crate) shared: Arc<GossipShared>,
     pub(crate) views: Arc<ViewStore>,
-    /// Callers that wait until their memberships are written.
-    pub(crate) write_barrier: Arc<WriteBarrier>,
     messenger: Messenger,
     peers: Peers,
     rounds: Rounds,
@@ -69,13 +66,15 @@ pub(crate) struct Gossip {
     revoked: Option<Revocations>,
     record_signer: RecordSigner,
     publisher: Publisher,
-    compaction: Compaction,
+    /// When to look for empty buckets next.
+    compact_at: Instant,
+    is_leaving: bool,
     /// The readers of changes that wait until the next pull has added their peers to the routes.
     awaiting_pull: Vec<oneshot::Sender<()>>,
 }
 
 impl Gossip {
-    pub(crate) fn new(
+    pub(crate) async fn start(
         config: Config,
         local_run: NodeRun,
         cluster: ClusterName,
@@ -89,16 +88,16 @@ impl Gossip {
         let record_signer =
             RecordSigner::new(cluster.clone(), local_run.clone(), keyring.clone(), beat)?;
         let heartbeat = record_signer.heartbeat.clone();
-        let mut exchange = Exchange::new(cluster, local_run.clone(), heartbeat.clone(), keyring);
-        record_signer.begin(&mut exchange.states.local, config.buckets.get())?;
+        let mut exchange =
+            Exchange::start(cluster, local_run.clone(), heartbeat.clone(), keyring).await;
+        record_signer.begin(&mut exchange.engine, config.buckets.get())?;
         let shared = Arc::<GossipShared>::default();
         shared
             .version
-            .store(exchange.states.local.version(), Relaxed);
+            .store(exchange.engine.local().version(), Relaxed);
         let rng = StdRng::from_rng(&mut rand::rng());
         Ok(Self {
             views: Arc::new(ViewStore::new(&config, local_run.clone())),
-            write_barrier: Arc::default(),
             messenger: Messenger::new(&config, exchange, pipe, Arc::clone(&shared)),
             shared,
             peers: Peers::new(&config, local_run.clone()),
@@ -107,7 +106,8 @@ impl Gossip {
             revoked,
             record_signer,
             publisher: Publisher::new(&config, now),
-            compaction: Compaction::new(now),
+            compact_at: now + COMPACTION_INTERVAL,
+            is_leaving: false,
             awaiting_pull: Vec::new(),
             config,
         })
@@ -119,7 +119,7 @@ impl Gossip {
             let text = features.join(" ");
             self.views.set_lacks(&text);
             self.record_signer
-                .write(self.messenger.local(), LACKS_KEY, &text)?;
+                .write(self.messenger.engine(), LACKS_KEY, &text)?;
         }
         Ok(())
     }
@@ -135,28 +135,27 @@ impl Gossip {
         let mut revoked = self.revoked.as_ref().map(Revocations::watch);
         let mut outline = self.views.subscribe_to_outline();
         let mut last_change = self.views.subscribe_to_last_change();
-        let mut requested = self.write_barrier.requested.subscribe();
+        self.report_checkpoint();
         self.set_seeds(&seeds.borrow_and_update());
         let mut is_aligned = false;
         loop {
+            self.messenger.send_requests().await;
             let version = self.messenger.local().version();
             self.shared.version.store(version, Relaxed);
             if self.messenger.has_departed() {
                 let _ = self.shared.has_left.set(());
             }
-            let is_awaited = self.write_barrier.written.receiver_count() > 0;
-            self.check_demand(is_awaited);
             let write_at = self
                 .views
-                .read(|view| self.publisher.next_at(&view.local, is_awaited));
-            let awaits_changes = write_at.is_none() && self.publisher.writes_checkpoints();
+                .read(|view| self.publisher.next_at(&view.local, Instant::now()));
+            let awaits_changes = self.publisher.checkpoints.awaits_change();
             tokio::select! {
                 arrival = self.messenger.port.next() => self.receive(arrival).await,
                 Some((run, event)) = streams.recv() => self.follow_stream(&run, event).await,
                 () = at(self.rounds.pull_at) => self.pull().await,
                 () = changed_in(&mut revoked) => self.follow_revocations(),
                 () = self.shared.renewed.notified() => self.renew().await,
-                () = self.shared.leaving.notified() => self.leave(),
+                () = self.shared.leaving.notified() => self.leave().await,
                 _ = round.tick() => {
                     if !is_aligned && let Some(origin) = self.shared.links().and_then(Links::timer_origin) {
                         align(&mut round, origin);
@@ -169,7 +168,7 @@ impl Gossip {
                 // These only end the wait, so that the next turn finds what has changed.
                 Ok(()) = outline.changed() => {}
                 Ok(()) = last_change.changed(), if awaits_changes => {}
-                Ok(()) = requested.changed() => {}
+                () = self.publisher.checkpoints.packed() => {}
                 () = at(write_at) => self.write().await,
                 Ok(()) = seeds.changed() => self.set_seeds(&seeds.borrow_and_update()),
             }
@@ -179,35 +178,25 @@ impl Gossip {
     /// Does the work of one interval.
     async fn tick(&mut self) {
         self.step(|round| round.tick());
-        self.check_peers_demand();
+        self.fit_checkpoints().await;
         self.messenger.repeat_departure(&self.peers);
-        let state = self.messenger.local();
-        let version = state.version();
-        log_unsigned(self.record_signer.renew_heartbeat_anchors(state));
-        if state.version() > version {
-            self.messenger.send_news(&self.peers);
-        }
-        self.compact().await;
-    }
-
-    async fn compact(&mut self) {
+        let engine = self.messenger.engine();
+        log_unsigned(self.record_signer.renew_heartbeat_anchors(engine));
         let now = Instant::now();
-        if self.publisher.is_idle() && !self.peers.have_release_0_4(now) {
-            let state = self.messenger.local();
-            match self.compaction.run(state, &self.record_signer, now).await {
-                Ok(true) => self.messenger.send_news(&self.peers),
-                compacted => log_unsigned(compacted.map(drop)),
-            }
+        if now >= self.compact_at {
+            self.compact_at = now + COMPACTION_INTERVAL;
+            log_unsigned(compact(engine, &self.record_signer).await);
         }
+        self.messenger.send_news(&self.peers);
     }
 
     async fn receive(&mut self, arrival: Arrival) {
         let (from, bytes) = match arrival {
             Arrival::Message(from, bytes) => (from, bytes),
-            Arrival::Unanswered(peer) => return self.messenger.gossip_with([peer], &self.peers),
+            Arrival::Unanswered(peer) => return self.messenger.gossip_with([peer]),
         };
         let now = Instant::now();
-        match self.messenger.read(&from, &bytes, &self.peers, now) {
+        match self.messenger.read(&from, &bytes, &self.peers, now).await {
             Ok(followup) => {
                 if self.shared.set_heard(&from, now) || matches!(followup, Followup::Pull) {
                     self.rounds.request_pull();
@@ -230,7 +219,7 @@ impl Gossip {
             StreamEvent::Opened(answer) => {
                 let resumption = self.peers.open_stream(run, now);
                 if resumption.is_some() {
-                    self.messenger.linked(run, &self.peers);
+                    self.messenger.linked(run);
                 }
                 let _ = answer.send(resumption.unwrap_or_default());
             }
@@ -249,14 +238,14 @@ impl Gossip {
             StreamEvent::Closed(reservation) => self.peers.close_stream(run, reservation, now),
             StreamEvent::Refused => {
                 self.shared.counters.add_faults(Fault::Room, 1);
-                self.messenger.refuse(run, Refusal::Members, true);
+                self.messenger.refuse(run, Refusal::Members);
             }
         }
         self.rounds.request_pull();
     }
 
     fn follow_revocations(&mut self) {
-        self.messenger.exchange.states.touch_all();
+        self.messenger.exchange.touch_all();
         if let Some(revoked) = &self.revoked {
             self.peers
                 .revoke_forgotten(|name| revoked.revoked_at(name).is_some());
@@ -266,34 +255,52 @@ impl Gossip {
         self.rounds.pull_at.get_or_insert(due);
     }
 
-    /// Writes checkpoints while a caller waits for one, or a peer without a link needs them.
-    fn check_demand(&mut self, is_awaited: bool) {
-        if std::mem::take(&mut self.rounds.has_unlinked_peer) || is_awaited {
-            self.publisher.set_demand(true, &self.views, Instant::now());
+    /// Adapts the checkpoints to the size of the cluster and of this node's memberships.
+    async fn fit_checkpoints(&mut self) {
+        let now = Instant::now();
+        let peers = self.peers.count_recent(now);
+        let is_only_path = peers > 0 && !self.shared.has_change_streams();
+        self.views.set_needs_checkpoints(is_only_path);
+        let checkpoints = &mut self.publisher.checkpoints;
+        if checkpoints.budget.is_only_path() != is_only_path {
+            checkpoints.budget = Budget::new(is_only_path, now);
+        }
+        let share = checkpoints.budget.share(1 + peers);
+        let fits = self.views.fits_checkpoint(share);
+        let left_out = checkpoints.complete().map_or(0, |writer| writer.left_out);
+        let is_missed = std::mem::take(&mut self.rounds.has_unlinked_peer) || is_only_path;
+        if is_missed && (!fits || left_out > 0) {
+            self.shared.limits.reach(Limit::Checkpoint, None);
+        }
+        match fits {
+            _ if self.is_leaving => {}
+            true => checkpoints.resume(),
+            false if checkpoints.is_off() => {}
+            false => self.end_checkpoints().await,
         }
     }
 
-    /// Writes checkpoints while some peer cannot follow the changes even with a link.
-    fn check_peers_demand(&mut self) {
-        let now = Instant::now();
-        let has_release_0_4 = self.peers.have_release_0_4(now);
-        if has_release_0_4 {
-            let dropped = self.compaction.restore(self.messenger.local());
-            self.publisher.write_first(dropped);
-        }
-        let is_wanted = match self.shared.links().is_some_and(Links::carry_changes) {
-            true => has_release_0_4,
-            false => self.peers.count_recent(now) > 0,
-        };
-        self.views.set_needs_checkpoints(is_wanted);
-        self.publisher.set_demand(is_wanted, &self.views, now);
-        if self.publisher.leaves_members_out() {
-            self.shared.limits.reach(Limit::Checkpoint, None);
+    async fn end_checkpoints(&mut self) {
+        self.publisher.checkpoints.stop();
+        self.shared.checkpoint.send_replace(None);
+        log_unsigned(drop_checkpoint(self.messenger.engine(), &self.record_signer).await);
+    }
+
+    /// Tells those who wait for a checkpoint that it is complete, if it is.
+    fn report_checkpoint(&self) {
+        if let Some(writer) = self.publisher.checkpoints.complete() {
+            self.views.set_checkpoint_full(writer.left_out > 0);
+            self.shared.checkpoint.send_replace(Some(Written {
+                last_change: writer.number,
+                version: self.messenger.local().version(),
+            }));
         }
     }
 
     /// Writes the next update, and sends it to live peers.
     async fn write(&mut self) {
+        // The memberships may have outgrown a checkpoint since the last interval.
+        self.fit_checkpoints().await;
         let peers = self
             .peers
             .book
@@ -304,34 +311,31 @@ impl Gossip {
         let texts = self
             .publisher
             .take(&self.views, peers, is_slow, Instant::now());
-        let state = self.messenger.local();
         for (key, text) in &texts {
-            log_unsigned(self.record_signer.write(state, key, text));
+            log_unsigned(self.record_signer.write(self.messenger.engine(), key, text));
         }
-        let version = state.version();
         self.messenger.send_news(&self.peers);
-        let written = self.publisher.written_change().map(|last_change| Written {
-            last_change,
-            version,
-        });
-        if written.is_some() || !self.publisher.writes_checkpoints() {
-            self.write_barrier.written.send_replace(written);
-        }
+        self.report_checkpoint();
         // The next update may be due at once.
         yield_now().await;
     }
 
     /// Signs all records again, with the renewed certificate.
     async fn renew(&mut self) {
-        let state = self.messenger.local();
-        log_unsigned(self.record_signer.renew(state).await);
+        log_unsigned(self.record_signer.renew(self.messenger.engine()).await);
         self.messenger.send_news(&self.peers);
     }
 
     /// Announces to all running peers that this node leaves.
-    fn leave(&mut self) {
-        let state = self.messenger.local();
-        log_unsigned(self.record_signer.write(state, LEFT_KEY, "1"));
+    async fn leave(&mut self) {
+        self.is_leaving = true;
+        self.publisher.checkpoints.stop();
+        // A peer that is still fetching a long checkpoint would learn of the departure only afterwards.
+        if self.messenger.local().update(0).is_none() {
+            self.end_checkpoints().await;
+        }
+        let engine = self.messenger.engine();
+        log_unsigned(self.record_signer.write(engine, LEFT_KEY, "1"));
         self.messenger.announce_departure(&self.peers);
     }
 
@@ -341,11 +345,12 @@ impl Gossip {
         let mut heard = Vec::new();
         // Without probes, the heartbeats in all states are the signs of life.
         if shared.probing_links().is_none() {
-            self.messenger.exchange.states.touch_all();
+            self.messenger.exchange.touch_all();
             heard.extend(shared.heard().into_values());
             heard.extend(shared.links().into_iter().flat_map(Links::heard));
         }
-        let mut names = self.messenger.exchange.states.take_changed();
+        self.peers.has_change_streams = shared.has_change_streams();
+        let mut names = self.messenger.exchange.take_changed();
         names.extend(self.peers.unsettled().cloned());
         let exchange = &self.messenger.exchange;
         let observe = |name| observe_node(exchange, name, &self.peers, self.revoked.as_ref());
@@ -353,7 +358,7 @@ impl Gossip {
         self.peers.hold = shared.links().map_or(Duration::ZERO, Links::hold);
         let mut observed = self.step(|round| round.observe(nodes, &heard));
         for run in &observed.forgotten {
-            self.messenger.exchange.states.forget(run);
+            self.messenger.exchange.forget(run);
             shared.forget_heard(&run.node);
         }
         let malformed = &shared.counters.values_malformed;
@@ -367,7 +372,7 @@ impl Gossip {
         if observed.changed.is_empty() && is_current {
             return;
         }
-        self.check_peers_demand();
+        self.fit_checkpoints().await;
         let mut remote = self.views.read(|view| view.remote.clone());
         let mut routed = self.feed.known();
         let described = self
@@ -384,7 +389,7 @@ impl Gossip {
         // The transport dials in this order, and not all nodes should begin with the same peer.
         observed.met.shuffle(&mut rand::rng());
         // These peers may not know this node yet. The view shows them by now, so they can rely on that.
-        self.messenger.greet(observed.met, &self.peers);
+        self.messenger.greet(observed.met);
     }
 
     /// Runs one step of the rounds, and sends its messages.
@@ -401,7 +406,7 @@ impl Gossip {
         *self.shared.counters.last_pause.lock() = round.rounds.last_pause();
         for message in round.outgoing {
             match message {
-                Outgoing::Digest(to) => self.messenger.gossip_with([to], &self.peers),
+                Outgoing::Digest(to) => self.messenger.gossip_with([to]),
                 Outgoing::Knock(to, probe) => self.messenger.port.send(&to, probe),
                 Outgoing::Probe(to, probe) => self.messenger.port.probe(&to, probe),
             }
@@ -412,10 +417,11 @@ impl Gossip {
     fn set_seeds(&mut self, seeds: &[SocketAddr]) {
         self.peers.book.set_seeds(seeds);
         let seeds = self.peers.book.seeds_if_alone(&mut rand::rng());
-        self.messenger.join(seeds, &self.peers);
+        self.messenger.join(seeds);
     }
 }
 
 /// The most heartbeats per gossip interval.
 const BEATS: u32 = 10;
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(60);
 const REVOKED_PAUSE: Duration = Duration::from_millis(50);

@@ -1,4 +1,4 @@
-//! Checks every gossip message from a peer before it changes a state.
+//! Checks every gossip message from a peer before it reaches the [`engine`](crate::engine).
 //!
 //! The guard accepts records and heartbeats only with a proof from the node that they describe
 //! ([`OriginVerifier`]), whichever peer forwards them. So a forgery stops at the first honest node, and
@@ -11,14 +11,15 @@
 pub(crate) mod origin_verifier;
 mod partial_states;
 mod receipts;
-mod state_budget;
+pub(crate) mod state_budget;
 
 use tidings_identity::{ClusterName, NodeId, NodeRun};
 use tokio::time::Instant;
 
 use crate::credentials::Keyring;
+use crate::engine::Engine;
+use crate::engine::state::State;
 use crate::fault::Fault;
-use crate::states::{State, States};
 use crate::wire::gossip_message::{DigestEntry, GossipMessage};
 use crate::wire::heartbeat::{HeartbeatCheck, HeartbeatSource};
 use crate::wire::indirect_probe::IndirectProbe;
@@ -53,7 +54,7 @@ impl Guard {
         }
     }
 
-    /// Drops the changes in a peer's message that a node with these states must not accept. The
+    /// Drops the changes in a peer's message that this node must not accept. The
     /// remaining ones each complete a state.
     ///
     /// # Errors
@@ -62,31 +63,31 @@ impl Guard {
         &mut self,
         from: &NodeRun,
         message: &mut GossipMessage,
-        states: &States,
+        engine: &Engine,
         now: Instant,
     ) -> Result<FilterOutcome, MessageError> {
-        let about_self = self.drop_claims_about_self(message, states.local.version());
+        let about_self = self.drop_claims_about_self(message, engine.local().version());
         // Only a full message holds up other states, but the end of a state may come in a short one.
         let needs_receipt =
             |node: &&NodeRun| message.may_be_truncated || self.origin_verifier.has_part(from, node);
         let sent = message.delta.iter().map(|changes| &changes.node);
         let sent: Vec<_> = sent.filter(needs_receipt).cloned().collect();
-        let mut outcome = self.origin_verifier.verify(from, message, states, now)?;
-        outcome.without_room = state_budget::drop_excess(&mut message.delta, states);
+        let mut outcome = self.origin_verifier.verify(from, message, engine, now)?;
+        outcome.without_room = state_budget::drop_excess(&mut message.delta, engine);
         outcome.dropped[Fault::Itself as usize] = about_self;
         outcome.dropped[Fault::Room as usize] = outcome.without_room.len() as u64;
         for accepted in &message.delta {
             self.receipts.withdraw_refusals(&accepted.node);
         }
         for node in sent {
-            let is_refused = outcome.refused.contains(&node)
-                || outcome.without_room.iter().any(|it| it.node == node);
+            let is_refused =
+                outcome.refused.contains(&node) || outcome.without_room.contains(&node);
             // A peer would take a refusal of its own state for a false claim about it.
             let receipt = if is_refused && node != *from {
                 Receipt::Refused
-            } else if states.get(&node).is_none_or(State::has_left) {
+            } else if engine.get(&node).is_none_or(State::has_left) {
                 let accepted = message.delta.iter().find(|changes| changes.node == node);
-                Receipt::UpTo(accepted.map_or(states.version(&node), |changes| changes.version))
+                Receipt::UpTo(accepted.map_or(engine.version(&node), |changes| changes.version))
             } else {
                 continue;
             };

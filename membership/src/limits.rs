@@ -19,7 +19,7 @@ pub enum Limit {
     PeerMemberships,
     /// The size of the memberships that gossip can carry for a node.
     Checkpoint,
-    /// The memory for the gossip states of all its peers.
+    /// The number of its peers' gossip states, or the memory for them.
     GossipStates,
 }
 
@@ -82,8 +82,8 @@ impl ReachedLimit {
                 "{full} has no room for the subscriptions of {other}, and sends no messages to those that it lacks"
             ),
             Limit::Checkpoint => format!(
-                "the subscriptions of {full} do not fit into gossip, so nodes of release 0.4 and nodes \
-                 without a link to it lack some or all of them"
+                "the subscriptions of {full} do not fit into gossip, so nodes without a link to it \
+                 lack some or all of them"
             ),
             Limit::GossipStates => format!(
                 "{full} has no room for the gossip state of {other}, and may not know that node or its latest changes"
@@ -95,15 +95,11 @@ impl ReachedLimit {
     pub fn remedy(&self) -> &'static str {
         match self.limit {
             Limit::Memberships => {
-                "raise gossip.memberships_bytes_max, or move clients to other nodes; the limit is lower while a node of release 0.4 remains"
+                "raise gossip.memberships_bytes_max, or move clients to other nodes"
             }
             Limit::PeerMemberships => "raise gossip.peer_memberships_bytes_max on all nodes",
-            Limit::Checkpoint => {
-                "upgrade all nodes of release 0.4 and repair missing links, or move clients to other nodes"
-            }
-            Limit::GossipStates => {
-                "upgrade all nodes of release 0.4 and repair missing links, or remove topic descriptions"
-            }
+            Limit::Checkpoint => "repair missing links, or move clients to other nodes",
+            Limit::GossipStates => "remove topic descriptions, or run no more than 5,000 nodes",
         }
     }
 }

@@ -22,8 +22,7 @@ use crate::credentials::{Credentials, Keyring};
 use crate::error::{DescribeError, GossipError, JoinError, LeaveError, StartError, UpdateError};
 use crate::event::EventSink;
 use crate::gossip::Gossip;
-use crate::gossip::shared::GossipShared;
-use crate::gossip::write_barrier::WriteBarrier;
+use crate::gossip::shared::{GossipShared, Written};
 use crate::limits::{Limit, ReachedLimit};
 use crate::links::Links;
 use crate::members::entry::MemberEntry;
@@ -59,7 +58,6 @@ struct Shared {
     views: Arc<ViewStore>,
     gossip: Arc<GossipShared>,
     keyring: Keyring,
-    write_barrier: Arc<WriteBarrier>,
     streams: StreamEvents,
     room: Room,
     /// Set once the leave announcement was sent, or its deadline has passed.
@@ -135,7 +133,8 @@ impl Membership {
         config.check()?;
         let keyring = Keyring::new(credentials);
         let room = Room::new(&config);
-        let mut gossip = Gossip::new(config, local_run, cluster, keyring.clone(), pipe, events)?;
+        let mut gossip =
+            Gossip::start(config, local_run, cluster, keyring.clone(), pipe, events).await?;
         gossip.announce_lacking(lacking)?;
         let (streams, stream_events) = mpsc::unbounded_channel();
         let token = token.child_token();
@@ -143,7 +142,6 @@ impl Membership {
             views: Arc::clone(&gossip.views),
             gossip: Arc::clone(&gossip.shared),
             keyring,
-            write_barrier: Arc::clone(&gossip.write_barrier),
             streams,
             room,
             departed: OnceCell::new(),
@@ -406,11 +404,20 @@ impl Membership {
     /// of that state. A peer shows the memberships once its view [has](View::has) this incarnation at
     /// that version. Returns `None` once membership has ended.
     ///
-    /// The node then writes its memberships to gossip for a minute, which costs far more than sending
-    /// them directly. While they are too many for gossip, the call keeps waiting. Only peers of release 0.4 need that; others have a [`last_change`](Self::last_change).
+    /// That takes a second or more, and minutes under churn. While the memberships are too many for gossip,
+    /// the call keeps waiting. To wait for linked peers, use [`last_change`](Self::last_change) instead.
     pub fn written(&self) -> impl Future<Output = Option<u64>> + Send + use<> {
-        let written = self.shared.write_barrier.wait(self.last_change());
-        self.shared.token.clone().run_until_cancelled_owned(written)
+        let change = self.last_change();
+        let mut checkpoint = self.shared.gossip.checkpoint.subscribe();
+        let written = async move {
+            let has_change = |it: &Option<Written>| it.is_some_and(|it| it.last_change >= change);
+            let written = checkpoint.wait_for(has_change).await.ok()?;
+            written.map(|written| written.version)
+        };
+        let token = self.shared.token.clone();
+        token
+            .run_until_cancelled_owned(written)
+            .map(Option::flatten)
     }
 
     /// Returns the version of this node's gossip state.

@@ -39,10 +39,11 @@ pub(crate) struct Peers {
     grace: Duration,
     /// How long a peer is held after it has gone down.
     pub(crate) hold: Duration,
+    /// Whether each link brings the members of its peer.
+    pub(crate) has_change_streams: bool,
     peers: BTreeMap<NodeId, Peer>,
     down: BTreeSet<NodeId>,
     left: BTreeSet<NodeId>,
-    of_release_0_4: BTreeSet<NodeId>,
     /// The summary of the live peers.
     summary: Summary,
     /// The peers that the next [`observe`](Self::observe) must look at, and report as changed.
@@ -78,10 +79,10 @@ impl Peers {
             silence_min: config.silence_min.get(),
             grace: config.dead_node_grace.get(),
             hold: Duration::ZERO,
+            has_change_streams: false,
             peers: BTreeMap::new(),
             down: BTreeSet::new(),
             left: BTreeSet::new(),
-            of_release_0_4: BTreeSet::new(),
             summary: Summary::default(),
             touched: BTreeSet::new(),
             due_at: None,
@@ -125,12 +126,6 @@ impl Peers {
     pub(crate) fn count_recent(&self, now: Instant) -> usize {
         let live = self.peers.len() - self.down.len() - self.left.len();
         live + self.lost().filter(|peer| is_recent(peer, now)).count()
-    }
-
-    /// Returns whether a recent peer is of release 0.4.
-    pub(crate) fn have_release_0_4(&self, now: Instant) -> bool {
-        self.named(&self.of_release_0_4)
-            .any(|peer| is_recent(peer, now))
     }
 
     /// Summarises the peers that the view shows.
@@ -255,10 +250,17 @@ impl Peers {
         })
     }
 
-    /// Records that a running peer has no link, and returns since when it has had none.
-    pub(crate) fn record_unlinked(&mut self, run: &NodeRun, now: Instant) -> Instant {
-        let peer = self.get_mut(run);
-        peer.map_or(now, |peer| *peer.unlinked_since.get_or_insert(now))
+    /// Records that a running peer has no link. Returns whether it has had none for longer than a dial takes.
+    /// Its members then come from its checkpoints.
+    pub(crate) fn record_unlinked(&mut self, run: &NodeRun, now: Instant) -> bool {
+        let Some(peer) = self.get_mut(run) else {
+            return false;
+        };
+        let is_unlinked = now >= *peer.unlinked_since.get_or_insert(now) + DIAL_TIME;
+        if is_unlinked && !std::mem::replace(&mut peer.lacks_stream, true) {
+            self.touch(&run.node);
+        }
+        is_unlinked
     }
 
     /// Stops looking for the revoked ones among the peers that only the address book remembers.
@@ -325,7 +327,7 @@ impl Peers {
         if peer.state == PeerState::Live {
             self.summary = self.summary.without(&peer.run, peer.version);
         }
-        for names in [&mut self.down, &mut self.left, &mut self.of_release_0_4] {
+        for names in [&mut self.down, &mut self.left] {
             names.remove(name);
         }
         Some(peer)
@@ -347,11 +349,9 @@ impl Peers {
                 before.map_or(self.summary, |version| self.summary.without(run, version));
             self.summary = after.map_or(self.summary, |version| self.summary.with(run, version));
         }
-        let is_of_release_0_4 = peer.version > 0 && !peer.view.numbers_changes;
         for (names, is_member) in [
             (&mut self.down, peer.state == PeerState::Down),
             (&mut self.left, peer.state == PeerState::Left),
-            (&mut self.of_release_0_4, is_of_release_0_4),
         ] {
             match is_member {
                 true => names.insert(run.node.clone()),
@@ -490,6 +490,8 @@ fn is_recent(peer: &Peer, now: Instant) -> bool {
     }
 }
 
+/// A link that is missing for no longer than this is probably being dialled.
+pub(crate) const DIAL_TIME: Duration = Duration::from_millis(500);
 const RECENT_FOR: Duration = Duration::from_secs(60);
 /// The most peers that are remembered as down, and the most memory for their gossip states.
 const DOWN_MAX: usize = 2_048;

@@ -7,12 +7,12 @@ use tokio::task::yield_now;
 use tracing::error;
 
 use crate::credentials::{Credentials, Keyring};
-use crate::states::State;
+use crate::engine::Engine;
 use crate::wire::delegation::Delegation;
-use crate::wire::gossip_message::Value;
+use crate::wire::gossip_message::{Value, ValueRef};
 use crate::wire::heartbeat::HeartbeatSource;
 use crate::wire::keys::{
-    BUCKETS_KEY, CERTIFICATE_BYTES_MAX, CERTIFICATE_KEY, CHECKPOINT_KEY, PULSE_KEY, WITNESS_KEY,
+    BUCKETS_KEY, CERTIFICATE_BYTES_MAX, CERTIFICATE_KEY, CHECKPOINT_KEY, PULSE_KEY,
 };
 use crate::wire::signed_record::{SignedContent, StateChecksum, text, write_chain};
 
@@ -61,39 +61,34 @@ impl RecordSigner {
     }
 
     /// Writes the records that every state has. The certificate must come first.
-    pub(crate) fn begin(&self, state: &mut State, buckets: usize) -> Result<(), SignError> {
+    pub(crate) fn begin(&self, engine: &mut Engine, buckets: usize) -> Result<(), SignError> {
         if let Some(key) = &self.key {
-            self.write(state, CERTIFICATE_KEY, &key.certificate)?;
+            self.write(engine, CERTIFICATE_KEY, &key.certificate)?;
         }
-        // A state that has `buckets` but not this key is taken for one of release 0.4.
-        self.write(state, CHECKPOINT_KEY, "")?;
-        self.write(state, BUCKETS_KEY, &buckets.to_string())?;
-        self.renew_heartbeat_anchors(state)?;
-        self.write(state, WITNESS_KEY, "1")
+        self.write(engine, BUCKETS_KEY, &buckets.to_string())?;
+        self.write(engine, CHECKPOINT_KEY, "0")?;
+        self.renew_heartbeat_anchors(engine)
     }
 
     /// Writes new heartbeat anchors when a new epoch has begun.
-    pub(crate) fn renew_heartbeat_anchors(&self, state: &mut State) -> Result<(), SignError> {
-        let published = state.text(PULSE_KEY);
+    pub(crate) fn renew_heartbeat_anchors(&self, engine: &mut Engine) -> Result<(), SignError> {
+        let published = engine.local().text(PULSE_KEY);
         let heartbeat = self.heartbeat.as_ref();
         match heartbeat.and_then(|heartbeat| heartbeat.new_anchors(published)) {
-            Some(anchors) => self.write(state, PULSE_KEY, &anchors),
+            Some(anchors) => self.write(engine, PULSE_KEY, &anchors),
             None => Ok(()),
         }
     }
 
     /// Writes a text under a key, unless the key already has this text.
-    pub(crate) fn write(&self, state: &mut State, key: &str, new: &str) -> Result<(), SignError> {
+    pub(crate) fn write(&self, engine: &mut Engine, key: &str, new: &str) -> Result<(), SignError> {
+        let state = engine.local();
         if state.text(key) != Some(new) {
             let version = state.version() + 1;
             let sum =
                 StateChecksum::of_latest([(key, version)].into_iter().chain(state.versions()));
-            state.extend(vec![self.record(
-                self.key.as_ref(),
-                (key, new),
-                version,
-                sum,
-            )?]);
+            let record = self.record(self.key.as_ref(), (key, new), version, sum)?;
+            engine.write(key, &record.value);
         }
         Ok(())
     }
@@ -104,36 +99,37 @@ impl RecordSigner {
     }
 
     /// Signs all records again, after a renewal of the certificate.
-    pub(crate) async fn renew(&mut self, state: &mut State) -> Result<(), SignError> {
+    pub(crate) async fn renew(&mut self, engine: &mut Engine) -> Result<(), SignError> {
         if let Some(credentials) = self.keyring.credentials() {
             let key = RecordKey::choose(&self.cluster, &self.run, &credentials)?;
-            *state = self.rewritten_with(Some(&key), state, |_| true).await?;
+            self.rewrite_with(Some(&key), engine, |_| true).await?;
             self.key = Some(key);
         }
         Ok(())
     }
 
-    /// Returns a later version of a state that has only the values which `is_kept` selects.
-    pub(crate) async fn rewritten(
+    /// Writes the values that `is_kept` selects again, and drops all others.
+    pub(crate) async fn rewrite(
         &self,
-        state: &State,
-        is_kept: impl Fn(&Value) -> bool,
-    ) -> Result<State, SignError> {
-        self.rewritten_with(self.key.as_ref(), state, is_kept).await
+        engine: &mut Engine,
+        is_kept: impl Fn(ValueRef<'_>) -> bool,
+    ) -> Result<(), SignError> {
+        self.rewrite_with(self.key.as_ref(), engine, is_kept).await
     }
 
     /// The certificate comes first, because peers check all later records against it. Each record has
     /// the checksum of the final state, so that peers take them all at once.
-    async fn rewritten_with(
+    async fn rewrite_with(
         &self,
         signing: Option<&RecordKey>,
-        state: &State,
-        is_kept: impl Fn(&Value) -> bool,
-    ) -> Result<State, SignError> {
+        engine: &mut Engine,
+        is_kept: impl Fn(ValueRef<'_>) -> bool,
+    ) -> Result<(), SignError> {
+        let state = engine.local();
         let certificate = signing.map(|signing| (CERTIFICATE_KEY, signing.certificate.as_str()));
-        let others = state.values().iter();
-        let others = others.filter(|value| value.key != CERTIFICATE_KEY && is_kept(value));
-        let others = others.map(|value| (value.key.as_str(), text(&value.value)));
+        let others = state.values();
+        let others = others.filter(|value| value.key != CERTIFICATE_KEY && is_kept(*value));
+        let others = others.map(|value| (value.key, text(value.value)));
         let texts: Vec<_> = certificate.into_iter().chain(others).collect();
         let versions = state.version() + 1..;
         let keys = texts.iter().map(|(key, _)| *key);
@@ -143,9 +139,8 @@ impl RecordSigner {
             records.push(self.record(signing, text, version, sum)?);
             yield_now().await;
         }
-        let mut rewritten = State::new(state.run.clone());
-        rewritten.extend(records);
-        Ok(rewritten)
+        engine.rewrite(records);
+        Ok(())
     }
 
     /// Signs the text of a key for a state that will have this version and checksum.
@@ -224,8 +219,8 @@ mod tests {
     use crate::exchange::test_node::{TestNode, credentials_of, issue, issue_slow};
 
     /// Lets node `to` fetch all news from `of`, and returns whether it then has the same state.
-    fn fetches(to: &mut TestNode, of: &mut TestNode) -> bool {
-        to.fetch(of);
+    async fn fetches(to: &mut TestNode, of: &mut TestNode) -> bool {
+        to.fetch(of).await;
         assert_eq!(to.faults().total(), 0, "{:?}", to.faults());
         to.state_of(&of.run) == of.state_of(&of.run)
     }
@@ -233,29 +228,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn node_with_a_slow_key_delegates_from_its_start_and_after_a_renewal() {
         let keyring = Keyring::new(Some(credentials_of(&issue_slow(2))));
-        let mut slow = TestNode::start_with(2, 1, keyring.clone());
-        let mut peer = TestNode::start(1, 1);
+        let mut slow = TestNode::start_with(2, 1, keyring.clone()).await;
+        let mut peer = TestNode::start(1, 1).await;
         assert!(!slow.record_signer.is_slow());
         slow.set("b/0", "x");
-        assert!(fetches(&mut peer, &mut slow));
+        assert!(fetches(&mut peer, &mut slow).await);
 
         keyring.renew(credentials_of(&issue_slow(2)));
         slow.renew().await;
         assert!(!slow.record_signer.is_slow());
-        assert!(fetches(&mut peer, &mut slow));
+        assert!(fetches(&mut peer, &mut slow).await);
         slow.set("b/0", "y");
-        assert!(fetches(&mut peer, &mut slow));
+        assert!(fetches(&mut peer, &mut slow).await);
     }
 
     #[tokio::test(start_paused = true)]
     async fn renewed_key_signs_nothing_before_peers_can_have_its_certificate() {
-        let mut renewed = TestNode::start(2, 1);
-        let mut peer = TestNode::start(1, 1);
+        let mut renewed = TestNode::start(2, 1).await;
+        let mut peer = TestNode::start(1, 1).await;
         let keyring = &renewed.record_signer.keyring;
         keyring.renew(credentials_of(&issue(2)));
         renewed.set("b/0", "x");
-        assert!(fetches(&mut peer, &mut renewed));
+        assert!(fetches(&mut peer, &mut renewed).await);
         renewed.renew().await;
-        assert!(fetches(&mut peer, &mut renewed));
+        assert!(fetches(&mut peer, &mut renewed).await);
     }
 }

@@ -24,8 +24,8 @@ use crate::contact::Contact;
 use crate::health::{Health, PROBES_MAX, Status};
 use crate::links::Links;
 use crate::peers::peer::{ObservedNode, Peer};
-use crate::peers::{Observed, Peers};
-use crate::rounds::heartbeat_gossip::{HeartbeatGossip, PARTNERS};
+use crate::peers::{DIAL_TIME, Observed, Peers};
+use crate::rounds::heartbeat_gossip::HeartbeatGossip;
 use crate::rounds::repair_schedule::RepairSchedule;
 use crate::stats::Pause;
 use crate::wire::heartbeat::HeartbeatSource;
@@ -52,7 +52,7 @@ pub(crate) struct Rounds {
     pub(crate) pull_at: Option<Instant>,
     /// The time from which on the node may look for all peers that are down.
     next_search: Instant,
-    /// The time between two exchanges that no difference has caused, and when the next ones are due.
+    /// The time between two exchanges that no difference has caused, and when the next one is due.
     routine_pause: Duration,
     next_routine: Instant,
     /// Whether a peer without a link has shown that it runs, since the gossip task last took this flag.
@@ -143,7 +143,7 @@ impl Round<'_> {
             partners = HeartbeatGossip::partners(self.peers, &mut rounds.rng);
         } else if self.now >= rounds.next_routine {
             rounds.next_routine = self.now + rounds.routine_pause;
-            partners = self.peers.book.sample_live(PARTNERS, &mut rounds.rng);
+            partners = self.peers.book.sample_live(1, &mut rounds.rng);
         }
         let digests = partners.into_iter().map(|run| Outgoing::Digest(run.into()));
         self.outgoing.extend(digests);
@@ -325,9 +325,9 @@ impl Round<'_> {
     /// Notes if a peer that is running has had no link for longer than a dial takes.
     fn check_link(&mut self, run: &NodeRun) {
         let is_linked = self.links.is_some_and(|links| links.is_linked(run));
-        if !is_linked {
-            let since = self.peers.record_unlinked(run, self.now);
-            self.rounds.has_unlinked_peer |= self.now >= since + DIAL_TIME;
+        if !is_linked && self.peers.record_unlinked(run, self.now) {
+            self.rounds.has_unlinked_peer = true;
+            self.rounds.request_pull();
         }
     }
 
@@ -418,12 +418,9 @@ impl Round<'_> {
 
 /// While views differ, about this many nodes of the cluster begin a repair in each interval.
 const REPAIRING_NODES: u32 = 4;
-/// A link that is missing for no longer than this is not worth a checkpoint.
-const DIAL_TIME: Duration = Duration::from_millis(500);
 /// How long after a peer has gone down the node asks others whether it has left.
 const ASKED_ABOUT_FOR: Duration = Duration::from_secs(2);
 const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const PULL_PAUSE_PER_NODE: Duration = Duration::from_micros(250);
-/// Release 0.4 forgets a node whose heartbeat it does not see advance within the grace. These exchanges also
-/// bring the departures that a node has missed.
+/// Summaries cover only live nodes, so these exchanges bring the departures that a node has missed.
 const ROUTINES_IN_GRACE: u32 = 12;

@@ -142,12 +142,11 @@ impl View {
     }
 
     /// Returns the number of the last change of a node's memberships that the view shows. `None` if
-    /// this incarnation is not live, or is of release 0.4, which does not number its changes.
+    /// this incarnation is not live.
     pub fn last_change(&self, node: &NodeId, incarnation: Incarnation) -> Option<u64> {
         let local = Some(&self.local).filter(|local| local.run.node == *node);
         let shown = local.or_else(|| self.remote.get(node))?;
-        let is_numbered = shown.run.incarnation == incarnation && shown.numbers_changes;
-        is_numbered.then_some(shown.last_change)
+        (shown.run.incarnation == incarnation).then_some(shown.last_change)
     }
 
     /// Whether the view shows this member of exactly this topic or pattern on a peer.

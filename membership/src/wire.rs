@@ -19,10 +19,12 @@ pub(crate) mod reader;
 pub(crate) mod refusal;
 pub(crate) mod signed_record;
 
-use chitchat::{ChitchatId, Serializable};
+use chitchat::Serializable;
 use tidings_identity::NodeRun;
 
-/// Encodes an incarnation of a node.
+/// Encodes an incarnation of a node, as chitchat encodes its ids.
 fn write_run(run: &NodeRun, to: &mut Vec<u8>) {
-    ChitchatId::new(run.node.as_str(), run.incarnation.get(), run.addr).serialize(to);
+    run.node.as_str().serialize(to);
+    run.incarnation.get().serialize(to);
+    run.addr.serialize(to);
 }

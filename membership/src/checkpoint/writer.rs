@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tokio::task::yield_now;
+
 use crate::bucket::name_table::NameNumbers;
 use crate::bucket::packed::pack;
 use crate::checkpoint::placement::Placement;
@@ -17,8 +19,8 @@ pub(crate) struct CheckpointWriter {
     members: Members,
     placement: Placement,
     name_numbers: NameNumbers,
-    /// The number of the checkpoint's last change. `None` while there is no checkpoint.
-    pub(crate) number: Option<u64>,
+    /// The number of the checkpoint's last change.
+    pub(crate) number: u64,
     /// The members for which the buckets had no room. The next checkpoint tries them again.
     pub(crate) left_out: usize,
 }
@@ -29,68 +31,57 @@ impl CheckpointWriter {
             members: Members::default(),
             placement: Placement::new(buckets),
             name_numbers: NameNumbers::default(),
-            number: None,
+            number: 0,
             left_out: 0,
         }
     }
 
-    /// Returns the keys and texts of a checkpoint of these members, in the order of writing.
-    /// `name_bytes` is what their agents' names count.
-    pub(crate) fn write(
+    /// Returns the keys and texts of a checkpoint of these members, in the order of writing: the pages of
+    /// names, the buckets, and the number. `name_bytes` is what the agents' names count.
+    pub(crate) async fn write(
         &mut self,
         members: &Members,
         number: u64,
         name_bytes: usize,
     ) -> Vec<(String, String)> {
-        self.number = Some(number);
+        self.number = number;
         let bytes_max = packed_bytes_max(TEXTS_BYTES_MAX).saturating_sub(name_bytes);
-        let mut texts = self.rewrite(members, bytes_max);
-        texts.push((CHECKPOINT_KEY.to_owned(), number.to_string()));
-        texts
-    }
-
-    /// Returns the keys and texts that withdraw the checkpoint, so that no node shows outdated members.
-    pub(crate) fn withdraw(&mut self) -> Vec<(String, String)> {
-        self.number = None;
-        let mut texts = vec![(CHECKPOINT_KEY.to_owned(), String::new())];
-        texts.extend(self.rewrite(&Members::default(), 0));
-        texts
-    }
-
-    /// Returns the pages of names and the buckets that change. Pages come before their buckets.
-    fn rewrite(&mut self, members: &Members, bytes_max: usize) -> Vec<(String, String)> {
         let before = self.placement.buckets().to_vec();
-        let moves = self.place(members, bytes_max);
+        let moves = self.place(members, bytes_max).await;
         let after = self.placement.buckets();
         let changed = (0..after.len()).filter(|index| before[*index] != after[*index]);
         let (mut seen, mut order) = (BTreeSet::new(), Vec::new());
         for index in changed {
             add_after_destinations(index, &moves, &mut seen, &mut order);
         }
-        let text = |&index: &usize| {
+        let mut buckets = Vec::new();
+        for &index in &order {
             let text = pack(&after[index], |name| self.name_numbers.take(name));
-            (bucket_key(index), text)
-        };
-        let buckets: Vec<_> = order.iter().map(text).collect();
+            buckets.push((bucket_key(index), text));
+            yield_now().await;
+        }
         let pages = self.name_numbers.take_changed().into_iter();
         for index in order {
             self.name_numbers.release(&before[index]);
         }
         let pages = pages.map(|(page, text)| (names_key(page), text));
-        pages.chain(buckets).collect()
+        let end = (CHECKPOINT_KEY.to_owned(), number.to_string());
+        pages.chain(buckets).chain([end]).collect()
     }
 
     /// Puts these members into the buckets. Returns where members of each bucket have moved to,
     /// because their new metadata does not fit.
-    fn place(&mut self, members: &Members, bytes_max: usize) -> Moves {
+    async fn place(&mut self, members: &Members, bytes_max: usize) -> Moves {
         let written = std::mem::replace(&mut self.members, members.clone());
-        let differences = written.differences(members, |_| true);
-        let mut differences: Vec<_> = differences.collect();
+        let mut differences = Vec::from_iter(written.differences(members, |_| true));
         // Leaves make room first. A bucket packs ids best if its oldest one comes first.
         differences.sort_by_key(|difference| (difference.new.is_some(), difference.member));
         let mut moves = Moves::new();
         self.left_out = 0;
-        for difference in differences {
+        for (count, difference) in (1..).zip(differences) {
+            if count % MEMBERS_AT_ONCE == 0 {
+                yield_now().await;
+            }
             let (topic, member) = (difference.topic, difference.member);
             let old_place = difference
                 .old
@@ -120,8 +111,8 @@ impl CheckpointWriter {
 
 type Moves = BTreeMap<usize, BTreeSet<usize>>;
 
-/// Orders a bucket after those that its members have moved to. A node of release 0.4 shows each bucket
-/// as it arrives, and would otherwise report a leave and a join.
+/// Orders a bucket after those that its members have moved to. A peer may read the buckets while only
+/// some are written, and would otherwise report a leave and a join.
 fn add_after_destinations(
     index: usize,
     moves: &Moves,
@@ -138,6 +129,8 @@ fn add_after_destinations(
 
 /// The longest texts of all buckets and names. With seals and topic descriptions, peers accept no more.
 const TEXTS_BYTES_MAX: usize = 5_300_000;
+/// The members that are placed before other tasks run: a few hundred microseconds of work.
+const MEMBERS_AT_ONCE: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -163,6 +156,11 @@ mod tests {
         members
     }
 
+    fn write(writer: &mut CheckpointWriter, members: &Members) -> Vec<(String, String)> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        runtime.unwrap().block_on(writer.write(members, 1, 0))
+    }
+
     fn read(reader: &mut CheckpointReader, texts: &[(String, String)]) {
         for (key, text) in texts.iter().filter(|(key, _)| key != CHECKPOINT_KEY) {
             assert!(text.len() <= BUCKET_BYTES_MAX);
@@ -177,11 +175,9 @@ mod tests {
             let mut members = Members::default();
             for some in changes.chunks(20) {
                 some.iter().for_each(|change| _ = members.apply(change.clone()));
-                read(&mut reader, &writer.write(&members, 1, 0));
+                read(&mut reader, &write(&mut writer, &members));
                 prop_assert_eq!(reader.members.differences(&members, |_| true).count(), 0);
             }
-            read(&mut reader, &writer.withdraw());
-            prop_assert_eq!(reader.members.len(), 0);
         }
     }
 
@@ -189,9 +185,9 @@ mod tests {
     fn change_in_a_large_topic_rewrites_one_small_bucket() {
         let mut writer = CheckpointWriter::new(1_024);
         let mut members = crowd(5_000, &Profile::default());
-        writer.write(&members, 1, 0);
+        write(&mut writer, &members);
         members.apply(join("a", 5_000, Profile::default()));
-        let texts = writer.write(&members, 2, 0);
+        let texts = write(&mut writer, &members);
         assert_eq!(texts.len(), 2);
         assert!(texts[0].1.len() < 2_000, "{}", texts[0].1.len());
     }
@@ -201,9 +197,9 @@ mod tests {
         let (mut writer, mut reader) = (CheckpointWriter::new(16), CheckpointReader::new(16));
         read(
             &mut reader,
-            &writer.write(&crowd(100, &Profile::default()), 1, 0),
+            &write(&mut writer, &crowd(100, &Profile::default())),
         );
-        let texts = writer.write(&crowd(100, &with_metadata(1_000)), 2, 0);
+        let texts = write(&mut writer, &crowd(100, &with_metadata(1_000)));
         assert!(texts.len() > 3);
         for text in texts {
             read(&mut reader, &[text]);
@@ -215,13 +211,13 @@ mod tests {
     fn member_without_room_is_left_out_until_there_is_room() {
         let (mut writer, mut reader) = (CheckpointWriter::new(1), CheckpointReader::new(1));
         let mut members = crowd(9, &with_metadata(4_000));
-        read(&mut reader, &writer.write(&members, 1, 0));
+        read(&mut reader, &write(&mut writer, &members));
         assert_eq!((reader.members.len(), writer.left_out), (8, 1));
         members.apply(Change {
             profile: None,
             ..join("a", 0, Profile::default())
         });
-        read(&mut reader, &writer.write(&members, 2, 0));
+        read(&mut reader, &write(&mut writer, &members));
         assert_eq!((reader.members.len(), writer.left_out), (8, 0));
     }
 }

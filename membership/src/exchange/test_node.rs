@@ -33,18 +33,26 @@ pub(crate) struct TestNode {
 
 impl TestNode {
     /// Starts incarnation `incarnation` of node `n`.
-    pub(crate) fn start(n: u8, incarnation: u64) -> Self {
-        Self::start_with(n, incarnation, keyring(n))
+    pub(crate) async fn start(n: u8, incarnation: u64) -> Self {
+        Self::start_with(n, incarnation, keyring(n)).await
+    }
+
+    /// Starts the nodes from 1 on.
+    #[cfg(test)]
+    pub(crate) async fn several<const N: usize>() -> [Self; N] {
+        let starting = (1..=N as u8).map(|n| Self::start(n, 1));
+        let nodes = futures_util::future::join_all(starting).await;
+        nodes.try_into().ok().unwrap()
     }
 
     /// Starts incarnation `incarnation` of node `n` with these credentials.
-    pub(crate) fn start_with(n: u8, incarnation: u64, keyring: Keyring) -> Self {
+    pub(crate) async fn start_with(n: u8, incarnation: u64, keyring: Keyring) -> Self {
         let run = run(n, incarnation);
         let record_signer = RecordSigner::new(cluster(), run.clone(), keyring.clone(), TICK);
         let record_signer = record_signer.expect("the key signs");
         let heartbeat = record_signer.heartbeat.clone();
-        let mut exchange = Exchange::new(cluster(), run.clone(), heartbeat, keyring);
-        let begun = record_signer.begin(&mut exchange.states.local, 64);
+        let mut exchange = Exchange::start(cluster(), run.clone(), heartbeat, keyring).await;
+        let begun = record_signer.begin(&mut exchange.engine, 64);
         begun.expect("the key signs");
         Self {
             run,
@@ -56,30 +64,32 @@ impl TestNode {
     }
 
     /// Delivers a message, and returns the answer.
-    pub(crate) fn receive(&mut self, from: &NodeRun, bytes: impl AsRef<[u8]>) -> Option<Vec<u8>> {
-        self.take(from, bytes.as_ref()).answer
+    pub(crate) async fn receive(
+        &mut self,
+        from: &NodeRun,
+        bytes: impl AsRef<[u8]>,
+    ) -> Option<Vec<u8>> {
+        self.take(from, bytes.as_ref()).await.answer
     }
 
-    /// Returns a Syn about all names, in chitchat's format.
-    pub(crate) fn syn(&mut self, to: &NodeRun) -> Vec<u8> {
-        self.request(to, None)
+    /// Returns a Syn about the first page of all names.
+    pub(crate) async fn syn(&mut self, to: &NodeRun) -> Vec<u8> {
+        self.request(to, &NameRange::default()).await
     }
 
-    pub(crate) fn request(&mut self, to: &NodeRun, range: Option<&NameRange>) -> Vec<u8> {
-        let is_running = |run: &NodeRun| !self.down.contains(run);
-        let syn = self
-            .exchange
-            .request(Some(to), range, &is_running, Instant::now());
+    pub(crate) async fn request(&mut self, to: &NodeRun, range: &NameRange) -> Vec<u8> {
+        let syn = self.exchange.request(Some(to), range, Instant::now()).await;
         check_sent(&syn);
         syn
     }
 
     /// Delivers a message, and returns all its consequences.
-    pub(crate) fn take(&mut self, from: &NodeRun, bytes: &[u8]) -> Received {
+    pub(crate) async fn take(&mut self, from: &NodeRun, bytes: &[u8]) -> Received {
         let is_running = |run: &NodeRun| !self.down.contains(run);
         let received = self
             .exchange
-            .receive(from, bytes, &is_running, Instant::now());
+            .receive(from, bytes, &is_running, Instant::now())
+            .await;
         let received = received.inspect_err(|error| self.counters.add_faults(error.fault(), 1));
         let received = received.unwrap_or_default();
         for (fault, times) in Fault::ALL.into_iter().zip(received.dropped) {
@@ -93,23 +103,24 @@ impl TestNode {
     }
 
     /// Sends a Syn to a peer, and takes its answer. Returns the Ack.
-    pub(crate) fn fetch(&mut self, peer: &mut Self) -> Option<Vec<u8>> {
-        let syn_ack = peer.receive(&self.run.clone(), self.syn(&peer.run))?;
-        self.receive(&peer.run, syn_ack)
+    pub(crate) async fn fetch(&mut self, peer: &mut Self) -> Option<Vec<u8>> {
+        let syn = self.syn(&peer.run).await;
+        let syn_ack = peer.receive(&self.run, syn).await?;
+        self.receive(&peer.run, syn_ack).await
     }
 
     /// Writes a record of this node.
     pub(crate) fn set(&mut self, key: &str, value: &str) {
-        let state = &mut self.exchange.states.local;
-        let written = self.record_signer.write(state, key, value);
+        let engine = &mut self.exchange.engine;
+        let written = self.record_signer.write(engine, key, value);
         written.expect("the key signs");
     }
 
     /// Signs all records again, with the present credentials.
     #[cfg(test)]
     pub(crate) async fn renew(&mut self) {
-        let state = &mut self.exchange.states.local;
-        self.record_signer.renew(state).await.unwrap();
+        let engine = &mut self.exchange.engine;
+        self.record_signer.renew(engine).await.unwrap();
     }
 
     /// The faults found in messages so far.
@@ -120,14 +131,14 @@ impl TestNode {
     /// Returns the known state of an incarnation: its version, and each key with its text.
     #[cfg(test)]
     pub(crate) fn state_of(&self, run: &NodeRun) -> Option<(u64, Vec<(String, String)>)> {
-        let states = &self.exchange.states;
+        let engine = &self.exchange.engine;
         let state = if *run == self.run {
-            &states.local
+            engine.local()
         } else {
-            states.get(run)?
+            engine.get(run)?
         };
-        let values = state.values().iter();
-        let texts = values.map(|value| (value.key.clone(), text(&value.value).into()));
+        let values = state.values();
+        let texts = values.map(|value| (value.key.into(), text(value.value).into()));
         Some((state.version(), texts.collect()))
     }
 }
@@ -142,13 +153,13 @@ fn check_sent(message: &[u8]) {
 
 /// Makes the node write something and send its whole state to a second node. Panics if the second
 /// one rejects any of it. No state that passed the guard may stop a node or get its messages rejected.
-pub(crate) fn prove_sound(tested: &mut TestNode) {
+pub(crate) async fn prove_sound(tested: &mut TestNode) {
     tested.set("b/0", "after");
-    let mut other = TestNode::start(OTHER, 1);
+    let mut other = TestNode::start(OTHER, 1).await;
     for _ in 0..3 {
-        other.fetch(tested);
-        if let Some(ack) = tested.fetch(&mut other) {
-            other.receive(&tested.run, ack);
+        other.fetch(tested).await;
+        if let Some(ack) = tested.fetch(&mut other).await {
+            other.receive(&tested.run, ack).await;
         }
     }
     let faults = other.faults();
@@ -158,6 +169,16 @@ pub(crate) fn prove_sound(tested: &mut TestNode) {
         room,
         "refused what another took: {faults:?}"
     );
+}
+
+/// Runs a test with a paused clock.
+pub(crate) fn run_paused<T>(test: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    // The fuzz targets are built without tokio's tools for tests.
+    #[cfg(test)]
+    runtime.start_paused(true);
+    let runtime = runtime.enable_time().build();
+    runtime.expect("it needs no resources").block_on(test)
 }
 
 /// The cluster of all test nodes.

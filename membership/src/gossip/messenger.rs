@@ -13,6 +13,8 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::contact::Contact;
+use crate::engine::Engine;
+use crate::engine::state::State;
 use crate::exchange::Exchange;
 use crate::gossip::departure::Departure;
 use crate::gossip::port::Port;
@@ -20,10 +22,8 @@ use crate::gossip::shared::GossipShared;
 use crate::peers::Peers;
 use crate::pipe::Pipe;
 use crate::rounds::Incoming;
-use crate::states::State;
 use crate::wire::heartbeat::HeartbeatCheck;
 use crate::wire::indirect_probe::IndirectProbe;
-use crate::wire::keys::CHECKPOINT_KEY;
 use crate::wire::message_error::MessageError;
 use crate::wire::name_range::NameRange;
 use crate::wire::probe::Probe;
@@ -40,6 +40,8 @@ pub(super) struct Messenger {
     strangers: TokenBucket,
     stranger_pause: Duration,
     departure: Option<Departure>,
+    /// The exchanges to begin. The gossip task empties this list before it takes its next input.
+    requests: Vec<(Contact, NameRange)>,
 }
 
 /// The work that remains for the gossip task after a message has been read.
@@ -67,15 +69,20 @@ impl Messenger {
             strangers: TokenBucket::new(STRANGERS_AT_ONCE, stranger_pause, Instant::now()),
             stranger_pause,
             departure: None,
+            requests: Vec::new(),
         }
     }
 
     /// Returns this node's own state.
-    pub(super) fn local(&mut self) -> &mut State {
-        &mut self.exchange.states.local
+    pub(super) fn local(&self) -> State<'_> {
+        self.exchange.engine.local()
     }
 
-    pub(super) fn read(
+    pub(super) fn engine(&mut self) -> &mut Engine {
+        &mut self.exchange.engine
+    }
+
+    pub(super) async fn read(
         &mut self,
         from: &NodeRun,
         bytes: &[u8],
@@ -95,44 +102,45 @@ impl Messenger {
             self.shared.limits.refused_by(refusal?.limit(), &from.node);
             return Ok(Followup::Nothing);
         } else {
-            return self.read_gossip(from, bytes, peers, now);
+            return self.read_gossip(from, bytes, peers, now).await;
         };
-        if self.exchange.states.is_newest(from) && self.may_ask(from, &probe, now) {
-            self.gossip_with([from.clone()], peers);
+        if self.exchange.engine.is_newest(from) && self.may_ask(from, &probe, now) {
+            self.gossip_with([from.clone()]);
         }
         Ok(Followup::Probe(probe))
     }
 
-    /// Reports that this node has no room for something of a peer, and tells the peer if it can read that.
-    pub(super) fn refuse(&self, peer: &NodeRun, refusal: Refusal, reads_refusals: bool) {
+    /// Reports that this node has no room for something of a peer, and tells the peer if it is linked.
+    pub(super) fn refuse(&self, peer: &NodeRun, refusal: Refusal) {
         self.shared.limits.reach(refusal.limit(), Some(&peer.node));
-        if reads_refusals && self.reaches_exactly(peer) {
+        let links = self.shared.probing_links();
+        if links.is_none_or(|links| links.is_linked(peer)) {
             self.port.send(&peer.clone().into(), refusal.write());
         }
     }
 
     /// Expects the state of a peer that has a new link. A node that is leaving also tells the peer so.
-    pub(super) fn linked(&mut self, run: &NodeRun, peers: &Peers) {
-        self.exchange.states.expect(run);
+    pub(super) fn linked(&mut self, run: &NodeRun) {
+        self.exchange.expect(run);
         if self.departure.is_some() {
-            self.greet(vec![run.clone()], peers);
+            self.greet(vec![run.clone()]);
         }
     }
 
     /// Sends this node's whole state to peers that may not know it yet.
-    pub(super) fn greet(&mut self, to: Vec<NodeRun>, peers: &Peers) {
-        self.send_update(0, to, peers);
+    pub(super) fn greet(&mut self, to: Vec<NodeRun>) {
+        self.send_update(0, to);
     }
 
     /// Begins an exchange with each seed, which has this node's state before it answers. So of two nodes
     /// that join at the same time, the later one learns of the earlier one.
-    pub(super) fn join(&mut self, seeds: Vec<SocketAddr>, peers: &Peers) {
+    pub(super) fn join(&mut self, seeds: Vec<SocketAddr>) {
         if let Some(whole) = self.local().update(0) {
             for seed in &seeds {
                 self.port.send(&(*seed).into(), whole.clone());
             }
         }
-        self.gossip_with(seeds, peers);
+        self.gossip_with(seeds);
     }
 
     /// Sends live peers the values that this node has written since its last update.
@@ -144,7 +152,7 @@ impl Messenger {
             let live = peers
                 .book
                 .sample_live(self.eager_peers_max, &mut rand::rng());
-            self.send_update(sent, live, peers);
+            self.send_update(sent, live);
         }
     }
 
@@ -162,14 +170,14 @@ impl Messenger {
             return;
         };
         let remaining = departure.remaining(|run| is_running(peers, &self.shared, run));
-        let local = &self.exchange.states.local;
+        let local = self.exchange.engine.local();
         let update = local.update(0).or_else(|| local.update(self.sent_version));
         let own_name = NameRange::only(&local.run.node);
         for peer in remaining.into_iter().map(Contact::from) {
             if let Some(update) = &update {
                 self.port.send(&peer, update.clone());
             }
-            self.request(&peer, &own_name, peers);
+            self.requests.push((peer, own_name.clone()));
         }
     }
 
@@ -179,13 +187,19 @@ impl Messenger {
     }
 
     /// Begins an exchange about all names with each of these contacts.
-    pub(super) fn gossip_with(
-        &mut self,
-        contacts: impl IntoIterator<Item: Into<Contact>>,
-        peers: &Peers,
-    ) {
-        for contact in contacts {
-            self.request(&contact.into(), &NameRange::default(), peers);
+    pub(super) fn gossip_with(&mut self, contacts: impl IntoIterator<Item: Into<Contact>>) {
+        let request = |contact| (Into::into(contact), NameRange::default());
+        self.requests.extend(contacts.into_iter().map(request));
+    }
+
+    /// Sends the Syn of each exchange that has been begun.
+    pub(super) async fn send_requests(&mut self) {
+        for (to, range) in std::mem::take(&mut self.requests) {
+            let syn = self
+                .exchange
+                .request(to.peer(), &range, Instant::now())
+                .await;
+            self.port.send(&to, syn);
         }
     }
 
@@ -199,7 +213,7 @@ impl Messenger {
         !is_burst && (is_alone || self.strangers.take(1, now))
     }
 
-    fn read_gossip(
+    async fn read_gossip(
         &mut self,
         from: &NodeRun,
         bytes: &[u8],
@@ -209,23 +223,21 @@ impl Messenger {
         if let Some(links) = self.shared.probing_links() {
             self.exchange.guard.check_links(|run| links.is_linked(run));
         }
-        let is_running = |run: &NodeRun| is_running(peers, &self.shared, run);
+        let shared = &*self.shared;
+        let is_running = |run: &NodeRun| is_running(peers, shared, run);
         let had_caught_up = self.exchange.has_caught_up;
-        let received = self.exchange.receive(from, bytes, &is_running, now)?;
+        let received = self.exchange.receive(from, bytes, &is_running, now).await?;
         self.port.note(from, received.dropped, now);
         if let Some(answer) = received.answer {
             self.port.answer(from, answer);
         }
-        for changes in received.without_room {
-            let mut keys = changes.values.iter().map(|value| &value.key);
-            let reads_refusals = self.exchange.is_of_this_release(&changes.node)
-                || keys.any(|key| key == CHECKPOINT_KEY);
-            self.refuse(&changes.node, Refusal::State, reads_refusals);
+        for node in &received.without_room {
+            self.refuse(node, Refusal::State);
         }
         if let Some(departure) = &mut self.departure {
             departure.confirm(from, received.confirmed);
         } else if let Some(range) = received.next {
-            self.request(&from.clone().into(), &range, peers);
+            self.requests.push((from.clone().into(), range));
         }
         let has_just_caught_up = self.exchange.has_caught_up && !had_caught_up;
         Ok(match received.has_news || has_just_caught_up {
@@ -236,29 +248,13 @@ impl Messenger {
 
     /// Sends this node's values after a version. A peer that has that version is then up to date; any other
     /// asks for the rest. A long update goes through an exchange instead, in which each peer first says what it has.
-    fn send_update(&mut self, after: u64, to: Vec<NodeRun>, peers: &Peers) {
+    fn send_update(&mut self, after: u64, to: Vec<NodeRun>) {
         let Some(update) = self.local().update(after) else {
-            return self.gossip_with(to, peers);
+            return self.gossip_with(to);
         };
         for peer in to {
             self.port.send(&peer.into(), update.clone());
         }
-    }
-
-    /// Sends a Syn about a range, or about all names if the contact may not read ranges.
-    fn request(&mut self, to: &Contact, range: &NameRange, peers: &Peers) {
-        let reads_ranges = |run| self.exchange.is_of_this_release(run) && self.reaches_exactly(run);
-        let range = to.peer().is_some_and(reads_ranges).then_some(range);
-        let is_running = |run: &NodeRun| is_running(peers, &self.shared, run);
-        let now = Instant::now();
-        let syn = self.exchange.request(to.peer(), range, &is_running, now);
-        self.port.send(to, syn);
-    }
-
-    /// Whether a message gets to this very incarnation. A dial may lead to another one, of release 0.4.
-    fn reaches_exactly(&self, run: &NodeRun) -> bool {
-        let links = self.shared.probing_links();
-        links.is_none_or(|links| links.is_linked(run))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Decides which values of this node's gossip state to write next, and when.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::checkpoint::writer::CheckpointWriter;
+use crate::checkpoint::schedule::Schedule;
 use crate::config::Config;
 use crate::gossip::update_size::texts_in_update;
 use crate::guard::origin_verifier::RECORD_INTERVAL;
@@ -19,26 +19,17 @@ use crate::wire::keys::{CLIENTS_KEY, record_key};
 
 /// The values that this node has written to gossip, and those that wait.
 ///
-/// An update leaves at once, unless earlier ones have used up the budget for bytes, signatures or checkpoints.
-/// Changes meanwhile gather in the view, so what waits here is at most one checkpoint.
-#[derive(Debug)]
+/// An update leaves at once, unless earlier ones have used up the limits on bytes and signatures. Checkpoints
+/// also have a budget of their own.
 pub(crate) struct Publisher {
-    checkpoint: CheckpointWriter,
+    pub(crate) checkpoints: Schedule,
     records: BTreeMap<usize, Arc<TopicRecord>>,
     /// The last version of this node's records that was written in full. It saves comparing them one by one.
     complete_records: Arc<TopicRecords>,
     door: Arc<ClientListeners>,
-    /// The keys and texts of a checkpoint that are still to be written, in this order.
-    unwritten: VecDeque<(String, String)>,
-    /// Checkpoints are written until then, and withdrawn afterwards.
-    wanted_until: Option<Instant>,
-    /// Whether this node has far more members than a checkpoint can hold, so that it writes none.
-    is_too_large: bool,
-    /// When the budget has paid for all updates so far.
+    /// When the limits have paid for all updates so far.
     paid_at: Instant,
-    /// The same for the number of checkpoints.
-    checkpoints_paid_at: Instant,
-    /// The earliest time for the next checkpoint or description.
+    /// The earliest time for the next update.
     gathers_until: Instant,
     coalesce: Duration,
     bytes_per_second: usize,
@@ -47,75 +38,33 @@ pub(crate) struct Publisher {
 impl Publisher {
     pub(crate) fn new(config: &Config, now: Instant) -> Self {
         Self {
-            checkpoint: CheckpointWriter::new(config.buckets.get()),
+            checkpoints: Schedule::new(config.buckets.get(), now),
             records: BTreeMap::new(),
             complete_records: Arc::default(),
             door: Arc::default(),
-            unwritten: VecDeque::new(),
-            wanted_until: None,
-            is_too_large: false,
             paid_at: now,
-            checkpoints_paid_at: now,
             gathers_until: now,
             coalesce: config.coalesce.get(),
             bytes_per_second: config.change_bytes_per_second_max.get(),
         }
     }
 
-    /// Records whether a peer or a caller depends on checkpoints at present.
-    pub(crate) fn set_demand(&mut self, is_wanted: bool, views: &ViewStore, now: Instant) {
-        match is_wanted {
-            true => self.wanted_until = Some(now + LINGER),
-            false => _ = self.wanted_until.take_if(|until| *until <= now),
-        }
-        self.is_too_large = self.wanted_until.is_some() && !views.fits_checkpoint();
+    /// Returns when to [`take`](Self::take) the next update, or `None` if nothing has changed.
+    pub(crate) fn next_at(&mut self, local: &NodeView, now: Instant) -> Option<Instant> {
+        let has_outline = self.door != local.door || self.changed_records(local).next().is_some();
+        let due_at = match has_outline {
+            true => now,
+            false => self.checkpoints.next_at(local.last_change, now)?,
+        };
+        let affordable_at = self.paid_at.checked_sub(BURST).unwrap_or(now);
+        // The updates of one checkpoint have nothing to gather.
+        let gathers = has_outline || self.checkpoints.complete().is_some();
+        let gathered_at = if gathers { self.gathers_until } else { now };
+        Some(due_at.max(affordable_at).max(gathered_at))
     }
 
-    pub(crate) fn writes_checkpoints(&self) -> bool {
-        self.wanted_until.is_some() && !self.is_too_large
-    }
-
-    /// Whether a peer that depends on checkpoints lacks some members.
-    pub(crate) fn leaves_members_out(&self) -> bool {
-        self.is_too_large || self.checkpoint.left_out > 0
-    }
-
-    /// Whether no checkpoint is half written.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.unwritten.is_empty()
-    }
-
-    /// Writes these keys and texts before the rest of any checkpoint.
-    pub(crate) fn write_first(&mut self, texts: Vec<(String, String)>) {
-        texts
-            .into_iter()
-            .for_each(|text| self.unwritten.push_front(text));
-    }
-
-    /// Returns the number of the last change in the checkpoint, unless one is being written.
-    pub(crate) fn written_change(&self) -> Option<u64> {
-        self.checkpoint.number.filter(|_| self.unwritten.is_empty())
-    }
-
-    /// Returns when to write the next update, or `None` if nothing has changed. A checkpoint that a
-    /// caller awaits is written however many came before it.
-    pub(crate) fn next_at(&self, local: &NodeView, is_awaited: bool) -> Option<Instant> {
-        let affordable =
-            |paid_at: Instant| paid_at.checked_sub(BURST).unwrap_or(self.gathers_until);
-        if !self.unwritten.is_empty() {
-            return Some(affordable(self.paid_at));
-        }
-        let at = affordable(self.paid_at).max(self.gathers_until);
-        if self.door != local.door || self.changed_records(local).next().is_some() {
-            return Some(at);
-        }
-        (self.checkpoint.number != self.wanted_number(local)).then(|| match is_awaited {
-            true => at,
-            false => at.max(affordable(self.checkpoints_paid_at)),
-        })
-    }
-
-    /// Returns the keys and texts of the next update, which goes to this many peers.
+    /// Returns the keys and texts of the next update, which goes to this many peers. There are none if a
+    /// checkpoint has only just begun.
     pub(crate) fn take(
         &mut self,
         views: &ViewStore,
@@ -123,18 +72,13 @@ impl Publisher {
         is_signing_slow: bool,
         now: Instant,
     ) -> Vec<(String, String)> {
-        let view = views.snapshot();
-        self.is_too_large = self.wanted_until.is_some() && !views.fits_checkpoint();
-        if self.unwritten.is_empty() && self.checkpoint.number != self.wanted_number(&view.local) {
-            self.begin_checkpoint(views, &view.local);
-            let paid_at = self.checkpoints_paid_at.clamp(now, now + BURST);
-            self.checkpoints_paid_at = paid_at + CHECKPOINT_INTERVAL;
-        }
         // Descriptions and listeners do not wait behind a large checkpoint.
-        let mut texts = self.take_outline(&view.local);
-        if texts.is_empty() {
-            let count = texts_in_update(self.unwritten.make_contiguous(), is_signing_slow);
-            texts.extend(self.unwritten.drain(..count.min(self.unwritten.len())));
+        let mut texts = self.take_outline(&views.snapshot().local);
+        let last_change = views.last_change();
+        let checkpoint_at = self.checkpoints.next_at(last_change, now);
+        if texts.is_empty() && checkpoint_at.is_some_and(|at| at <= now) {
+            let count = |texts: &[_]| texts_in_update(texts, is_signing_slow);
+            texts = self.checkpoints.advance(views, peers, count, now);
         }
         let bytes: usize = texts.iter().map(|(_, text)| text.len()).sum();
         let sending =
@@ -144,21 +88,6 @@ impl Publisher {
         self.paid_at = self.paid_at.max(now) + sending.max(checking);
         self.gathers_until = now + self.coalesce;
         texts
-    }
-
-    fn wanted_number(&self, local: &NodeView) -> Option<u64> {
-        self.writes_checkpoints().then_some(local.last_change)
-    }
-
-    fn begin_checkpoint(&mut self, views: &ViewStore, local: &NodeView) {
-        self.unwritten = match self.wanted_number(local) {
-            Some(number) => self
-                .checkpoint
-                .write(&local.members, number, views.name_bytes()),
-            None => self.checkpoint.withdraw(),
-        }
-        .into();
-        views.set_checkpoint_full(self.checkpoint.left_out > 0);
     }
 
     /// Returns the client listeners if they have changed, and otherwise one changed description.
@@ -197,11 +126,7 @@ impl Publisher {
     }
 }
 
-/// How long checkpoints go on after the last demand, because the first one costs as much as the whole state.
-const LINGER: Duration = Duration::from_secs(60);
-/// Each checkpoint rewrites whole buckets, so a busy node writes only 20 a second.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(50);
-/// The budget of this much time may be spent at once.
+/// The limits of this much time may be spent at once.
 const BURST: Duration = Duration::from_secs(1);
 /// Few enough for a slow key to sign.
 const RECORDS_AT_ONCE_MAX: usize = 16;

@@ -21,6 +21,8 @@ pub(crate) struct GossipShared {
     pub(crate) links: OnceLock<Box<dyn Links>>,
     /// The version of this node's gossip state.
     pub(crate) version: AtomicU64,
+    /// The last complete checkpoint of this node, unless it was dropped.
+    pub(crate) checkpoint: watch::Sender<Option<Written>>,
     /// This node's certificate was renewed.
     pub(crate) renewed: Notify,
     /// This node should announce that it leaves.
@@ -35,6 +37,14 @@ pub(crate) struct GossipShared {
     heard: Mutex<BTreeMap<NodeId, (NodeRun, Instant)>>,
 }
 
+/// A checkpoint in this node's gossip state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Written {
+    pub(crate) last_change: u64,
+    /// A version of the state that contains the checkpoint.
+    pub(crate) version: u64,
+}
+
 impl GossipShared {
     pub(super) fn links(&self) -> Option<&dyn Links> {
         self.links.get().map(Box::as_ref)
@@ -43,6 +53,10 @@ impl GossipShared {
     /// Returns the links if they carry probes.
     pub(super) fn probing_links(&self) -> Option<&dyn Links> {
         self.links().filter(|links| links.all_take_probes())
+    }
+
+    pub(super) fn has_change_streams(&self) -> bool {
+        self.links().is_some_and(Links::carry_changes)
     }
 
     /// Records a message that came directly from this incarnation of a peer. Returns whether it is

@@ -19,9 +19,10 @@ use tidings_identity::{ClusterName, NodeId, NodeRun, TrustError, VerifiedCertifi
 use tokio::time::Instant;
 
 use crate::credentials::{Credentials, Keyring};
+use crate::engine::Engine;
+use crate::engine::state::State;
 use crate::fault::Fault;
 use crate::guard::partial_states::PartialStates;
-use crate::states::{State, States};
 use crate::wire::gossip_message::{DigestEntry, GossipMessage, NodeDelta, Value};
 use crate::wire::heartbeat::{Heartbeat, HeartbeatCheck, HeartbeatVerifier};
 use crate::wire::keys::{CERTIFICATE_KEY, PULSE_KEY};
@@ -57,8 +58,8 @@ pub(crate) struct FilterOutcome {
     pub(crate) dropped: [u64; Fault::ALL.len()],
     /// The states that would be dropped again if the peer sent them again soon.
     pub(super) refused: BTreeSet<NodeRun>,
-    /// The changes that were dropped because of the memory limits.
-    pub(crate) without_room: Vec<NodeDelta>,
+    /// The nodes whose changes were dropped because of the limits on states.
+    pub(crate) without_room: Vec<NodeRun>,
     /// The peer has more to send, and should be asked again.
     pub(crate) is_unfinished: bool,
 }
@@ -98,17 +99,17 @@ impl OriginVerifier {
         &mut self,
         from: &NodeRun,
         message: &mut GossipMessage,
-        states: &States,
+        engine: &Engine,
         now: Instant,
     ) -> Result<FilterOutcome, MessageError> {
-        self.forget(states, now);
+        self.forget(engine, now);
         let delta = take(&mut message.delta);
         let mut outcome = FilterOutcome::default();
         let Some(credentials) = self.keyring.credentials() else {
             return Ok(outcome);
         };
         for mut changes in delta {
-            match self.verify_delta(&credentials, from, &mut changes, states, now)? {
+            match self.verify_delta(&credentials, from, &mut changes, engine, now)? {
                 DeltaVerdict::Complete => message.delta.push(changes),
                 DeltaVerdict::Partial => outcome.is_unfinished = true,
                 DeltaVerdict::NothingNew => {}
@@ -170,11 +171,11 @@ impl OriginVerifier {
         credentials: &Credentials,
         sender: &NodeRun,
         changes: &mut NodeDelta,
-        states: &States,
+        engine: &Engine,
         now: Instant,
     ) -> Result<DeltaVerdict, MessageError> {
-        let (from, state) = (sender.node.as_str(), states.get(&changes.node));
-        if state.is_none() && !states.is_newest(&changes.node) {
+        let (from, state) = (sender.node.as_str(), engine.get(&changes.node));
+        if state.is_none() && !engine.is_newest(&changes.node) {
             return Ok(DeltaVerdict::Replaced);
         }
         let version = state.map_or(0, State::version);
@@ -283,14 +284,14 @@ impl OriginVerifier {
     }
 
     /// Drops outdated parts, verifiers and limits.
-    fn forget(&mut self, states: &States, now: Instant) {
-        let version = |node: &NodeRun| states.version(node);
-        self.partial_states.forget(version, 1 + states.len(), now);
-        if self.incarnations.len() > states.len() + UNKNOWN_MAX {
+    fn forget(&mut self, engine: &Engine, now: Instant) {
+        let version = |node: &NodeRun| engine.version(node);
+        self.partial_states.forget(version, 1 + engine.len(), now);
+        if self.incarnations.len() > engine.len() + UNKNOWN_MAX {
             self.incarnations
-                .retain(|node, _| states.get(node).is_some());
+                .retain(|node, _| engine.get(node).is_some());
         }
-        if self.new_incarnations.len() > states.len() + UNKNOWN_MAX {
+        if self.new_incarnations.len() > engine.len() + UNKNOWN_MAX {
             self.new_incarnations.retain(|_, runs| !runs.is_full(now));
         }
     }

@@ -15,7 +15,7 @@ use crate::{MemberId, Metadata};
 pub(crate) struct Ledger {
     pub(crate) log: ChangeLog,
     pub(crate) footprint: Footprint,
-    /// Whether some peer depends on checkpoints for good. The memberships must then fit into one.
+    /// Whether the node has peers but no change streams. The memberships must then fit into one.
     pub(crate) needs_checkpoints: bool,
     /// Whether the present checkpoint had to leave members out.
     pub(crate) is_checkpoint_full: bool,
@@ -128,8 +128,9 @@ impl Ledger {
         exists
     }
 
-    pub(crate) fn fits_checkpoint(&self) -> bool {
-        self.footprint.bytes() <= packed_bytes_max(CHECKPOINT_BYTES_MAX)
+    pub(crate) fn fits_checkpoint(&self, share: usize) -> bool {
+        let for_texts = share.saturating_sub(self.buckets * EMPTY_BUCKET_BYTES);
+        self.footprint.bytes() <= packed_bytes_max(for_texts.min(CHECKPOINT_BYTES_MAX))
     }
 
     fn bytes_max(&self) -> usize {
@@ -169,6 +170,9 @@ impl Ledger {
         self.log.push(change, self.footprint.bytes());
     }
 }
+
+/// The memory that the key and the seal of a bucket take on a peer.
+const EMPTY_BUCKET_BYTES: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -221,21 +225,18 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_limit_the_memberships_only_while_a_peer_needs_them() {
+    fn checkpoints_limit_the_memberships_only_without_change_streams() {
         let mut node = Node::new(50_000_000, 1_024);
         let join_many = |node: &mut Node| {
             (0..50_000).try_for_each(|n| node.join(node.0.log.last(), &format!("agent-{n}"), 0))
         };
         let refusal = join_many(&mut node).unwrap_err().to_string();
-        assert!(
-            refusal.contains("upgrade all nodes of release 0.4"),
-            "{refusal}"
-        );
-        assert!(node.0.fits_checkpoint());
+        assert!(refusal.contains("use change streams"), "{refusal}");
+        assert!(node.0.fits_checkpoint(usize::MAX));
 
         node.0.needs_checkpoints = false;
         assert_eq!(join_many(&mut node), Ok(()));
-        assert!(!node.0.fits_checkpoint());
+        assert!(!node.0.fits_checkpoint(usize::MAX));
     }
 
     #[test]

@@ -2,10 +2,10 @@
 
 use tidings_identity::{NodeId, Revocations};
 
+use crate::engine::state::State;
 use crate::exchange::Exchange;
 use crate::peers::Peers;
 use crate::peers::peer::{ObservedNode, Peer};
-use crate::states::State;
 use crate::wire::keys::{CERTIFICATE_KEY, CHECKPOINT_KEY, is_of_checkpoint};
 use crate::wire::signed_record::{shown_validity, text};
 
@@ -16,25 +16,27 @@ pub(crate) fn observe_node(
     peers: &Peers,
     revoked: Option<&Revocations>,
 ) -> Option<ObservedNode> {
-    let state = exchange.states.of_name(name)?;
+    let state = exchange.engine.of_name(name)?;
     let known = peers
         .get(name.as_str())
-        .filter(|peer| peer.run == state.run);
+        .filter(|peer| peer.run == *state.run);
     Some(ObservedNode {
-        heartbeat: exchange.guard.heartbeat(&state.run),
+        heartbeat: exchange.guard.heartbeat(state.run),
         is_revoked: revoked.is_some_and(|revoked| is_revoked(revoked, state)),
-        ..observe_state(state, known)
+        ..observe_state(state, known, peers.has_change_streams)
     })
 }
 
 /// Copies the values of a state that were not read yet. Its buckets are left out unless they are needed.
-fn observe_state(state: &State, known: Option<&Peer>) -> ObservedNode {
+fn observe_state(state: State<'_>, known: Option<&Peer>, has_change_streams: bool) -> ObservedNode {
     let read = known.map_or(0, |peer| peer.version);
     let version = state.version();
-    let number = state.text(CHECKPOINT_KEY);
-    let buckets_read = known.map_or((number != Some("")).then_some(0), |peer| {
-        peer.wants_buckets(number)
-    });
+    // A change stream is fresher than any checkpoint, and its members count towards the limit for peers.
+    let awaits_stream = has_change_streams && !known.is_some_and(|peer| peer.lacks_stream);
+    let number = state.text(CHECKPOINT_KEY).filter(|_| !awaits_stream);
+    let buckets_read = number
+        .and_then(|text| text.parse().ok())
+        .and_then(|number| known.map_or(Some(0), |peer| peer.wants_buckets(number)));
     let buckets_read = buckets_read.filter(|read| *read < version);
     let mut observed = ObservedNode {
         run: state.run.clone(),
@@ -50,20 +52,19 @@ fn observe_state(state: &State, known: Option<&Peer>) -> ObservedNode {
         return observed;
     }
     // A node writes its certificate only before all other values.
-    observed.rewritten_at = state.get(CERTIFICATE_KEY).map_or(0, |value| value.version);
+    observed.rewritten_at = state.version_of(CERTIFICATE_KEY).unwrap_or(0);
     let unread = state
         .values()
-        .iter()
-        .filter(|value| match is_of_checkpoint(&value.key) {
+        .filter(|value| match is_of_checkpoint(value.key) {
             true => buckets_read.is_some_and(|read| value.version > read),
             false => value.version > read,
         });
-    let unread = unread.map(|value| (value.key.clone(), text(&value.value).into()));
+    let unread = unread.map(|value| (value.key.into(), text(value.value).into()));
     observed.changes = unread.collect();
     observed
 }
 
-fn is_revoked(revoked: &Revocations, state: &State) -> bool {
+fn is_revoked(revoked: &Revocations, state: State<'_>) -> bool {
     let node = &state.run.node;
     if revoked.revoked_at(node).is_none() {
         return false;

@@ -42,6 +42,8 @@ pub(crate) struct Peer {
     pub(crate) held_until: Option<Instant>,
     /// Since when it has been sending indirect probes without having a link.
     pub(crate) unlinked_since: Option<Instant>,
+    /// Whether it has had no link for so long that its change stream is not worth waiting for.
+    pub(crate) lacks_stream: bool,
     pub(crate) view: Arc<NodeView>,
     /// Where the members in `view` are from. `None` until any have arrived.
     source: Option<Source>,
@@ -51,7 +53,7 @@ pub(crate) struct Peer {
     reservation: Option<Reservation>,
     /// The number of its buckets, once that is known.
     buckets: Option<usize>,
-    /// The last change in its newest checkpoint. `None` if it has none, or is of release 0.4.
+    /// The last change in its newest checkpoint. `None` if it has none.
     checkpoint_change: Option<u64>,
     /// `None` unless this node has needed its present checkpoints.
     checkpoint: Option<Box<CheckpointReader>>,
@@ -119,6 +121,7 @@ impl Peer {
             witnessed_heartbeat: 0,
             held_until: None,
             unlinked_since: None,
+            lacks_stream: false,
             source: None,
             streams: 0,
             reservation: None,
@@ -182,6 +185,7 @@ impl Peer {
     pub(crate) fn open_stream(&mut self) -> Resumption {
         self.streams += 1;
         self.unlinked_since = None;
+        self.lacks_stream = false;
         // A checkpoint may have left members out, so no stream continues from it.
         let members = (self.source == Some(Source::Stream)).then(|| Numbered {
             members: self.view.members.clone(),
@@ -208,24 +212,20 @@ impl Peer {
     pub(crate) fn advance(&mut self, Numbered { members, number }: Numbered, now: Instant) {
         if self.source.is_none() || number >= self.view.last_change {
             self.source = Some(Source::Stream);
+            self.checkpoint = None;
             let view = Arc::make_mut(&mut self.view);
             (view.members, view.last_change) = (members, number);
-            view.numbers_changes = true;
             self.show_version(now);
         }
     }
 
-    /// Returns the version after which to read its buckets, or `None` if they are not needed.
-    /// `checkpoint` is the text of that key in its gossip state.
-    pub(crate) fn wants_buckets(&self, checkpoint: Option<&str>) -> Option<u64> {
-        let is_newer = |text: &str| {
-            let number = text.parse::<u64>();
-            number
-                .is_ok_and(|number| (number, true) > (self.view.last_change, self.source.is_some()))
-        };
-        let read = self.checkpoint.as_ref().map_or(0, |reader| reader.version);
+    /// Returns the version after which to read the buckets of a checkpoint with this number, or `None`
+    /// if they are not needed.
+    pub(crate) fn wants_buckets(&self, number: u64) -> Option<u64> {
+        let is_newer = (number, true) > (self.view.last_change, self.source.is_some());
         let has_use = !self.is_streaming() && self.state != PeerState::Left;
-        (has_use && checkpoint.is_none_or(is_newer)).then_some(read)
+        let read = self.checkpoint.as_ref().map_or(0, |reader| reader.version);
+        (has_use && is_newer).then_some(read)
     }
 
     /// Whether the buckets of a known version have now been read, because its stream has ended.
@@ -308,7 +308,6 @@ impl Peer {
             let number = (!value.is_empty()).then(|| value.parse()).transpose();
             self.checkpoint_change = number.map_err(|_| ValueError::Number(value.into()))?;
             self.checkpoint.take_if(|_| value.is_empty());
-            Arc::make_mut(&mut self.view).numbers_changes = true;
         } else if is_of_checkpoint(key) {
             let buckets = self.buckets.ok_or(ValueError::Early)?;
             let reader = self

@@ -89,4 +89,4 @@ impl HeartbeatGossip {
     }
 }
 
-pub(super) const PARTNERS: usize = 3;
+const PARTNERS: usize = 3;

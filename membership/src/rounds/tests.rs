@@ -172,7 +172,7 @@ fn nodes_that_have_only_ever_reached_a_hub_see_each_other() {
 }
 
 #[test]
-fn only_nodes_with_a_running_peer_without_a_link_need_checkpoints() {
+fn only_a_running_peer_counts_as_unlinked() {
     let mut cluster = Cluster::new();
     cluster.run(4);
     cluster.cut(|a, b| a == 5 || (a, b) == (1, 2));

@@ -17,8 +17,6 @@ pub(crate) struct NodeView {
     pub(crate) version: u64,
     /// When this version or the last change was first shown. `None` for this node itself.
     pub(crate) shown_since: Option<Instant>,
-    /// Whether the node numbers its changes, which release 0.4 does not.
-    pub(crate) numbers_changes: bool,
     /// The number of the last change that the members include.
     pub(crate) last_change: u64,
     pub(crate) members: Members,
@@ -37,7 +35,6 @@ impl NodeView {
             run,
             version: 0,
             shown_since: None,
-            numbers_changes: false,
             last_change: 0,
             members: Members::default(),
             records: Arc::default(),

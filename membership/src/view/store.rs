@@ -44,10 +44,7 @@ pub(crate) struct ViewStore {
 impl ViewStore {
     /// Creates a view of this node without members.
     pub(crate) fn new(config: &Config, local_run: NodeRun) -> Self {
-        let view = View::new(NodeView {
-            numbers_changes: true,
-            ..NodeView::new(local_run)
-        });
+        let view = View::new(NodeView::new(local_run));
         Self {
             outline: watch::Sender::new(Arc::new(view.clone())),
             newest: watch::Sender::new(Arc::new(view)),
@@ -91,9 +88,9 @@ impl ViewStore {
         self.ledger.lock().footprint.name_bytes()
     }
 
-    /// Whether the memberships of this node are within the limit for a checkpoint.
-    pub(crate) fn fits_checkpoint(&self) -> bool {
-        self.ledger.lock().fits_checkpoint()
+    /// Whether the memberships of this node fit into a checkpoint that may take `share` bytes on a peer.
+    pub(crate) fn fits_checkpoint(&self, share: usize) -> bool {
+        self.ledger.lock().fits_checkpoint(share)
     }
 
     pub(crate) fn set_needs_checkpoints(&self, are_needed: bool) {

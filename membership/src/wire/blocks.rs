@@ -14,9 +14,9 @@ use crate::wire::message_error::MessageError;
 use crate::wire::reader::Reader;
 
 /// Unpacks all blocks of a message. Checks the length of each block before unpacking it.
-pub(crate) fn unpack(from: &mut Reader<'_>) -> Result<Vec<u8>, MessageError> {
+pub(crate) fn unpack(from: &mut Reader<'_>, blocks_max: usize) -> Result<Vec<u8>, MessageError> {
     let mut unpacked = Vec::new();
-    for _ in 0..BLOCKS_MAX {
+    for _ in 0..blocks_max {
         let Some((kind, block)) = next(from)? else {
             return Ok(unpacked);
         };
@@ -95,10 +95,7 @@ impl Packer {
     /// Returns the message. Its last block is not compressed, because most messages have only one, with
     /// little more than signatures.
     pub(super) fn finish(mut self) -> Vec<u8> {
-        if !self.pending.is_empty() {
-            append(PLAIN, &self.pending, &mut self.message);
-        }
-        self.message.push(END);
+        write_plain(&self.pending, &mut self.message);
         self.message
     }
 
@@ -110,6 +107,14 @@ impl Packer {
         }
         self.blocks += 1;
     }
+}
+
+/// Ends a message with blocks that are not compressed.
+pub(super) fn write_plain(content: &[u8], to: &mut Vec<u8>) {
+    for block in content.chunks(BLOCK_BYTES_MAX) {
+        append(PLAIN, block, to);
+    }
+    to.push(END);
 }
 
 fn append(kind: u8, block: &[u8], to: &mut Vec<u8>) {

@@ -1,7 +1,7 @@
 //! Parses and writes gossip messages of chitchat 0.11.2, with a bound on every count and length.
 //!
 //! `docs/reference/protocol.md` has the format. The parser also enforces rules that all messages of a node
-//! keep, and on which the chitchat in release 0.4 relies:
+//! keep, and on which chitchat relies:
 //!
 //! - The nodes of a digest are sorted, and a delta names each node once.
 //! - Nothing is ever deleted, so all fields about deletions are zero. In a digest, the heartbeat
@@ -12,10 +12,10 @@
 use std::collections::BTreeSet;
 use tidings_identity::NodeRun;
 
-use chitchat::Serializable;
+use chitchat::{ChitchatMessage, Deserializable, Serializable};
 
 use crate::pipe::GOSSIP_BYTES_MAX;
-use crate::wire::blocks::{self, Packer};
+use crate::wire::blocks::{self, BLOCKS_MAX, Packer};
 use crate::wire::heartbeat::Heartbeat;
 use crate::wire::keys::KeyKind;
 use crate::wire::message_error::MessageError;
@@ -77,6 +77,14 @@ pub(crate) struct Value {
     pub(crate) version: u64,
 }
 
+/// A borrowed [`Value`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ValueRef<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) value: &'a str,
+    pub(crate) version: u64,
+}
+
 impl MessageKind {
     fn read(from: &mut Reader<'_>) -> Result<Self, MessageError> {
         if from.bytes(HEAD.len())? != HEAD {
@@ -101,6 +109,36 @@ impl GossipMessage {
         if bytes.len() > GOSSIP_BYTES_MAX {
             return Err(MessageError::TooLong(bytes.len()));
         }
+        Self::parse(bytes, cluster, BLOCKS_MAX)
+    }
+
+    /// Converts a message of this node's own chitchat, which keeps to no limit on its length.
+    pub(crate) fn from_engine(message: &ChitchatMessage) -> Self {
+        let parsed = Self::parse(&message.serialize_to_vec(), "", usize::MAX);
+        parsed.expect("chitchat has only values that the guard has passed")
+    }
+
+    /// Returns a SynAck or an Ack of any length for this node's own chitchat, whose types have no public
+    /// constructors.
+    pub(crate) fn for_engine(
+        kind: MessageKind,
+        digest: &[DigestEntry],
+        delta: &[NodeDelta],
+    ) -> ChitchatMessage {
+        let mut bytes = write_head(&NameRange::default(), kind);
+        if kind == MessageKind::SynAck {
+            write_digest(digest, &mut bytes);
+        }
+        let mut entries = Vec::new();
+        for changes in delta {
+            write_node(&changes.node, changes.from, &mut entries);
+            changes.values().for_each(|value| value.write(&mut entries));
+        }
+        blocks::write_plain(&entries, &mut bytes);
+        ChitchatMessage::deserialize(&mut &*bytes).expect("it has chitchat's format")
+    }
+
+    fn parse(bytes: &[u8], cluster: &str, blocks_max: usize) -> Result<Self, MessageError> {
         let from = &mut Reader::new(bytes);
         let range = NameRange::read(from)?;
         let kind = MessageKind::read(from)?;
@@ -110,7 +148,7 @@ impl GossipMessage {
         };
         let mut delta = Vec::new();
         if kind != MessageKind::Syn {
-            delta = read_delta(&blocks::unpack(from)?)?;
+            delta = read_delta(&blocks::unpack(from, blocks_max)?)?;
         } else if from.text()? != cluster {
             return Err(MessageError::Cluster);
         }
@@ -135,11 +173,7 @@ impl GossipMessage {
             MessageKind::Ack => DeltaWriter::ack(&self.range),
         };
         for changes in &self.delta {
-            writer.add(
-                &changes.node,
-                changes.from,
-                &Vec::from_iter(&changes.values),
-            );
+            writer.add(changes);
         }
         writer.finish()
     }
@@ -154,11 +188,16 @@ pub(crate) fn write_syn(range: &NameRange, digest: &[DigestEntry], cluster: &str
 
 /// Encodes an Ack with the values that follow a version of a state. Returns `None` if it would be so long
 /// that its receiver took it for a truncated one.
-pub(crate) fn write_update(node: &NodeRun, after: u64, values: &[&Value]) -> Option<Vec<u8>> {
+pub(crate) fn write_update(
+    node: &NodeRun,
+    after: u64,
+    mut values: Vec<ValueRef<'_>>,
+) -> Option<Vec<u8>> {
     let bytes: usize = values.iter().map(|value| value.encoded_bytes()).sum();
     (bytes <= UPDATE_BYTES_MAX).then(|| {
         let mut writer = DeltaWriter::ack(&NameRange::default());
-        writer.add(node, after, values);
+        values.sort_unstable_by_key(|value| value.version);
+        writer.add_values(node, after, values);
         writer.finish()
     })
 }
@@ -177,14 +216,15 @@ impl DeltaWriter {
         Self(Packer::after(write_head(range, MessageKind::Ack)))
     }
 
-    /// Adds the values that follow a version of a node's state. Returns whether all of them fit.
-    ///
+    /// Adds the changes of a node, as far as they fit. Returns whether all of them do.
+    pub(crate) fn add(&mut self, changes: &NodeDelta) -> bool {
+        self.add_values(&changes.node, changes.from, changes.values().collect())
+    }
+
     /// Short changes are added whole or not at all, because an incomplete state is useless to the receiver.
-    pub(crate) fn add(&mut self, node: &NodeRun, from: u64, values: &[&Value]) -> bool {
-        let mut entries = vec![NODE];
-        write_run(node, &mut entries);
-        NEVER_DELETED.serialize(&mut entries);
-        from.serialize(&mut entries);
+    fn add_values(&mut self, node: &NodeRun, from: u64, values: Vec<ValueRef<'_>>) -> bool {
+        let mut entries = Vec::new();
+        write_node(node, from, &mut entries);
         let bytes: usize = values.iter().map(|value| value.encoded_bytes()).sum();
         if bytes <= UPDATE_BYTES_MAX && !self.0.has_room(entries.len() + bytes) {
             return false;
@@ -224,18 +264,39 @@ impl DigestEntry {
     }
 }
 
+impl NodeDelta {
+    pub(crate) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
+        self.values.iter().map(Value::borrowed)
+    }
+}
+
 impl Value {
     /// The approximate memory that the value takes.
     pub(crate) fn bytes(&self) -> usize {
+        self.borrowed().bytes()
+    }
+
+    fn borrowed(&self) -> ValueRef<'_> {
+        ValueRef {
+            key: &self.key,
+            value: &self.value,
+            version: self.version,
+        }
+    }
+}
+
+impl ValueRef<'_> {
+    /// The approximate memory that the value takes.
+    pub(crate) fn bytes(self) -> usize {
         VALUE_BYTES + self.key.len() + self.value.len()
     }
 
-    fn encoded_bytes(&self) -> usize {
+    fn encoded_bytes(self) -> usize {
         let kinds = size_of_val(&[VALUE, SET]);
         kinds + self.key.serialized_len() + self.value.serialized_len() + size_of::<u64>()
     }
 
-    fn write(&self, to: &mut Vec<u8>) {
+    fn write(self, to: &mut Vec<u8>) {
         to.push(VALUE);
         self.key.serialize(to);
         self.value.serialize(to);
@@ -250,6 +311,14 @@ fn write_head(range: &NameRange, kind: MessageKind) -> Vec<u8> {
     bytes.extend(HEAD);
     bytes.push(kind as u8);
     bytes
+}
+
+/// Encodes the entry that begins the values of a node.
+fn write_node(node: &NodeRun, from: u64, to: &mut Vec<u8>) {
+    to.push(NODE);
+    write_run(node, to);
+    NEVER_DELETED.serialize(to);
+    from.serialize(to);
 }
 
 fn read_digest(from: &mut Reader<'_>) -> Result<Vec<DigestEntry>, MessageError> {

@@ -118,10 +118,8 @@ pub(crate) const CLIENTS_KEY: &str = "clients";
 /// The key that a node sets to `1` when it leaves.
 pub(crate) const LEFT_KEY: &str = "left";
 /// The key of the number of the last change in the buckets, or of an empty text while there is no
-/// checkpoint. Release 0.4 lacks it, and forwards it as [`KeyKind::Other`].
+/// checkpoint. It counts as [`KeyKind::Other`].
 pub(crate) const CHECKPOINT_KEY: &str = "checkpoint";
-/// Release 0.4 sends indirect probes only to nodes that have this key. It counts as [`KeyKind::Other`].
-pub(crate) const WITNESS_KEY: &str = "witness";
 /// The key of the optional features that the node lacks, separated by spaces. It counts as [`KeyKind::Other`].
 pub(crate) const LACKS_KEY: &str = "lacks";
 pub(crate) const BUCKET_PREFIX: &str = "b/";

@@ -134,7 +134,7 @@ async fn node_that_shows_a_written_version_shows_all_earlier_joins() {
             let asked = Instant::now();
             let version = nodes[0].membership.written().await.unwrap();
             let took = asked.elapsed();
-            assert!(took <= Duration::from_millis(5), "{took:?}");
+            assert!(took <= Duration::from_millis(100), "{took:?}");
             for node in &nodes[1..] {
                 let has = || node.view().has(&run.node, run.incarnation, version);
                 until("it is shown", SOON, has).await;
@@ -145,7 +145,6 @@ async fn node_that_shows_a_written_version_shows_all_earlier_joins() {
             }
         }
     };
-    // Checkpoints of a busy node are rare, unless somebody waits for them.
     tokio::select! {
         () = barriers => {}
         _ = churn(&nodes[0], &topics, 60) => panic!("it took a minute"),

@@ -271,7 +271,7 @@ pub(crate) fn addr(n: usize) -> SocketAddr {
     ([10, 0, 0, 1], 1000 + n as u16).into()
 }
 
-fn number(addr: SocketAddr) -> usize {
+pub(crate) fn number(addr: SocketAddr) -> usize {
     usize::from(addr.port()) - 1000
 }
 

@@ -60,24 +60,26 @@ async fn delegated_key_speaks_only_for_the_incarnation_that_its_certificate_name
         ),
         ("there is no delegation", &genuine, None, n2_chain),
     ] {
-        let mut tested = TestNode::start(1, 1);
+        let mut tested = TestNode::start(1, 1).await;
         let shown = write_chain(delegation, chain);
         let records = signed_by_key(signer, 2, &[], &[("cert", &shown, 1), ("b/0", "x", 2)]);
-        tested.receive(&run(3, 1), ack(&[node_delta(&id(2), 0), records]));
+        tested
+            .receive(&run(3, 1), ack(&[node_delta(&id(2), 0), records]))
+            .await;
         assert_eq!(tested.state_of(&run(2, 1)), None, "{case}");
         assert_eq!(tested.faults().of(Fault::Seal), 1, "{case}");
     }
-    let mut tested = TestNode::start(1, 1);
+    let mut tested = TestNode::start(1, 1).await;
     let shown = write_chain(Some(&of_n2), n2_chain);
     let records = signed_by_key(&genuine, 2, &[], &[("cert", &shown, 1), ("b/0", "x", 2)]);
     let delta = [node_delta(&id(2), 0), records];
-    tested.receive(&run(3, 1), ack(&delta));
+    tested.receive(&run(3, 1), ack(&delta)).await;
     let next = signed_by_key(&genuine, 2, &[("cert", 1), ("b/0", 2)], &[("b/0", "", 3)]);
     let delta = [node_delta(&id(2), 2), next];
-    tested.receive(&run(3, 1), ack(&delta));
+    tested.receive(&run(3, 1), ack(&delta)).await;
     let version = tested.state_of(&run(2, 1)).map(|(at, _)| at);
     assert_eq!(version, Some(3));
-    prove_sound(&mut tested);
+    prove_sound(&mut tested).await;
 }
 
 #[test]

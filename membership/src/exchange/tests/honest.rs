@@ -8,10 +8,9 @@ use proptest::sample::Index;
 use tidings_identity::NodeRun;
 use tokio::time::advance;
 
-use super::run_paused;
 use crate::bucket::Bucket;
 use crate::bucket::packed::pack;
-use crate::exchange::test_node::{TestNode, cluster, prove_sound};
+use crate::exchange::test_node::{TestNode, cluster, prove_sound, run_paused};
 use crate::members::entry::MemberEntry;
 use crate::members::size::packed_bytes_max;
 use crate::names::scope::SCOPE_BYTES_MAX;
@@ -62,7 +61,7 @@ fn bucket_text(members: u8) -> String {
 async fn run_cluster(count: usize, actions: Vec<Action>) {
     let mut nodes = BTreeMap::new();
     for n in 0..count {
-        nodes.insert(n, (TestNode::start(n as u8, 1), 1));
+        nodes.insert(n, (TestNode::start(n as u8, 1).await, 1));
     }
     // Messages in flight: sender, the index of the receiver, and content.
     let mut under_way: Vec<(NodeRun, usize, Vec<u8>)> = Vec::new();
@@ -76,7 +75,7 @@ async fn run_cluster(count: usize, actions: Vec<Action>) {
             Action::Gossip(a, b) => {
                 let to = nodes[&b.index(count)].0.run.clone();
                 let (node, _) = nodes.get_mut(&a.index(count)).unwrap();
-                under_way.push((node.run.clone(), b.index(count), node.syn(&to)));
+                under_way.push((node.run.clone(), b.index(count), node.syn(&to).await));
             }
             Action::Arrive(m, twice) if !under_way.is_empty() => {
                 let m = m.index(under_way.len());
@@ -86,7 +85,7 @@ async fn run_cluster(count: usize, actions: Vec<Action>) {
                     under_way.remove(m)
                 };
                 let (node, _) = nodes.get_mut(&to).unwrap();
-                if let Some(answer) = node.receive(&from, bytes) {
+                if let Some(answer) = node.receive(&from, bytes).await {
                     let sender = from.node.as_str()[1..].parse().unwrap();
                     under_way.push((node.run.clone(), sender, answer));
                 }
@@ -98,14 +97,14 @@ async fn run_cluster(count: usize, actions: Vec<Action>) {
             Action::Restart(n) => {
                 let n = n.index(count);
                 let run = nodes.remove(&n).unwrap().1 + 1;
-                nodes.insert(n, (TestNode::start(n as u8, run), run));
+                nodes.insert(n, (TestNode::start(n as u8, run).await, run));
             }
             Action::Wait(seconds) => advance(Duration::from_secs(seconds)).await,
             Action::Arrive(..) | Action::Lose(_) => {}
         }
     }
     for (node, _) in nodes.values_mut() {
-        prove_sound(node);
+        prove_sound(node).await;
         assert_eq!(node.faults().total(), 0, "{:?}", node.faults());
     }
 }
@@ -142,29 +141,29 @@ fn bucket_of_alike_topics(bytes: usize, topic_bytes: usize) -> String {
 async fn honest_message_stays_within_the_limit_on_blocks() {
     // A node adds a bucket only if it fits beside what is packed already. So small
     // buckets fill a message better.
-    let bytes = say_all_of(&bucket_of_alike_topics(12_000, 255));
+    let bytes = say_all_of(&bucket_of_alike_topics(12_000, 255)).await;
     assert!(bytes > 40_000, "it is full");
     // These compress so well that the message is truncated long before it is full.
-    say_all_of(&bucket_of_alike_topics(12_000, TOPIC_BYTES_MAX));
+    say_all_of(&bucket_of_alike_topics(12_000, TOPIC_BYTES_MAX)).await;
 }
 
 /// Fills a node with copies of this bucket. A joining node must accept the message that sends them
 /// all. Returns the length of this message.
-fn say_all_of(text: &str) -> usize {
-    let mut full = TestNode::start(0, 1);
+async fn say_all_of(text: &str) -> usize {
+    let mut full = TestNode::start(0, 1).await;
     for n in 1..=12 {
-        let mut other = TestNode::start(n, 1);
+        let mut other = TestNode::start(n, 1).await;
         for bucket in 0..64 {
             other.set(&bucket_key(bucket), text);
         }
-        let syn = full.syn(&other.run);
-        let syn_ack = other.receive(&full.run, syn).unwrap();
-        full.receive(&other.run, syn_ack);
+        let syn = full.syn(&other.run).await;
+        let syn_ack = other.receive(&full.run, syn).await.unwrap();
+        full.receive(&other.run, syn_ack).await;
     }
     assert_eq!(full.faults().total(), 0, "{:?}", full.faults());
-    let mut newcomer = TestNode::start(250, 1);
-    let syn = newcomer.syn(&full.run);
-    let syn_ack = full.receive(&newcomer.run, syn).unwrap();
+    let mut newcomer = TestNode::start(250, 1).await;
+    let syn = newcomer.syn(&full.run).await;
+    let syn_ack = full.receive(&newcomer.run, syn).await.unwrap();
     let message = GossipMessage::read(&syn_ack, cluster().as_str()).unwrap();
     let values = message.delta.iter().flat_map(|changes| &changes.values);
     let blocks = values.map(|value| value.value.len()).sum::<usize>() / BLOCK_BYTES_MAX;

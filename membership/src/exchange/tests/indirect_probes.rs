@@ -8,9 +8,9 @@ use crate::wire::indirect_probe::IndirectProbe;
 
 #[tokio::test(start_paused = true)]
 async fn witness_cannot_forge_a_sign_of_life() {
-    let mut tested = TestNode::start(1, 1);
-    let mut origin = TestNode::start(2, 1);
-    tested.fetch(&mut origin);
+    let mut tested = TestNode::start(1, 1).await;
+    let mut origin = TestNode::start(2, 1).await;
+    tested.fetch(&mut origin).await;
 
     tokio::time::advance(std::time::Duration::from_secs(1)).await;
     let mut source = origin.record_signer.heartbeat.clone().unwrap();

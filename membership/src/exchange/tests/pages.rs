@@ -7,19 +7,22 @@ use crate::wire::gossip_message::{GossipMessage, NodeDelta, Value};
 use crate::wire::name_range::NameRange;
 
 /// Gives a node the unsigned states of these nodes, whose names are as long as possible.
-fn add_states(node: &mut TestNode, numbers: impl Iterator<Item = u32>) {
+async fn add_states(node: &mut TestNode, numbers: impl Iterator<Item = u32>) {
     for number in numbers {
         let value = Value {
-            key: "witness".into(),
+            key: "buckets".into(),
             value: "1.".into(),
             version: 1,
         };
-        node.exchange.states.apply(NodeDelta {
-            node: long_named(number),
-            from: 0,
-            values: vec![value],
-            version: 1,
-        });
+        node.exchange
+            .engine
+            .apply(NodeDelta {
+                node: long_named(number),
+                from: 0,
+                values: vec![value],
+                version: 1,
+            })
+            .await;
     }
 }
 
@@ -31,12 +34,12 @@ fn long_named(number: u32) -> NodeRun {
 
 #[tokio::test(start_paused = true)]
 async fn pages_cover_all_names_and_bring_news_in_both_directions() {
-    let [mut asker, mut peer] = [1, 2].map(|n| TestNode::start(n, 1));
-    asker.fetch(&mut peer);
-    peer.fetch(&mut asker);
+    let [mut asker, mut peer] = TestNode::several().await;
+    asker.fetch(&mut peer).await;
+    peer.fetch(&mut asker).await;
     // The two nodes would cut their pages at different names.
-    add_states(&mut asker, 0..3_000);
-    add_states(&mut peer, 0..5_000);
+    add_states(&mut asker, 0..3_000).await;
+    add_states(&mut peer, 0..5_000).await;
     peer.down.extend((3_000..5_000).map(long_named));
     asker.set("b/0", "of the asker");
     peer.set("b/0", "of the peer");
@@ -45,16 +48,17 @@ async fn pages_cover_all_names_and_bring_news_in_both_directions() {
     let mut next = Some(NameRange::default());
     while let Some(range) = next {
         let syn_ack = peer
-            .receive(&asker.run.clone(), asker.request(&peer.run, Some(&range)))
+            .receive(&asker.run.clone(), asker.request(&peer.run, &range).await)
+            .await
             .unwrap();
         listed += GossipMessage::read(&syn_ack, cluster().as_str())
             .unwrap()
             .digest
             .len();
-        let received = asker.take(&peer.run, &syn_ack);
-        received
-            .answer
-            .and_then(|ack| peer.receive(&asker.run, ack));
+        let received = asker.take(&peer.run, &syn_ack).await;
+        if let Some(ack) = received.answer {
+            peer.receive(&asker.run, ack).await;
+        }
         next = received.next;
     }
 
@@ -65,23 +69,29 @@ async fn pages_cover_all_names_and_bring_news_in_both_directions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stranger_gets_chitchats_format_however_many_nodes_there_are() {
-    let [mut joiner, mut seed] = [1, 2].map(|n| TestNode::start(n, 1));
-    add_states(&mut seed, 0..5_000);
-    seed.down.extend((0..5_000).map(long_named));
+async fn node_beyond_the_limit_is_refused_until_another_is_forgotten() {
+    let [mut tested, last, mut excess] = TestNode::several().await;
+    add_states(&mut tested, 1..8_192).await;
+    tested
+        .receive(&last.run, last.exchange.engine.local().update(0).unwrap())
+        .await;
+    assert_eq!(tested.state_of(&last.run), last.state_of(&last.run));
 
-    let syn_ack = seed
-        .receive(&joiner.run.clone(), joiner.syn(&seed.run))
-        .unwrap();
-    assert!(
-        GossipMessage::read(&syn_ack, cluster().as_str())
-            .unwrap()
-            .range
-            .is_all()
-    );
-    let ack = joiner.receive(&seed.run, syn_ack).unwrap();
-    seed.receive(&joiner.run, ack);
+    let greeting = excess.exchange.engine.local().update(0).unwrap();
+    let received = tested.take(&excess.run, &greeting).await;
+    assert_eq!(received.without_room, [excess.run.clone()]);
+    assert_eq!(tested.state_of(&excess.run), None);
 
-    assert_eq!(joiner.state_of(&seed.run), seed.state_of(&seed.run));
-    assert_eq!(seed.state_of(&joiner.run), joiner.state_of(&joiner.run));
+    tested.exchange.forget(&long_named(1));
+    tested.receive(&excess.run, greeting).await;
+    excess.set("b/0", "news");
+    let own_name = NameRange::only(&excess.run.node);
+    let syn_ack = excess
+        .receive(
+            &tested.run.clone(),
+            tested.request(&excess.run.clone(), &own_name).await,
+        )
+        .await;
+    tested.receive(&excess.run, syn_ack.unwrap()).await;
+    assert_eq!(tested.state_of(&excess.run), excess.state_of(&excess.run));
 }

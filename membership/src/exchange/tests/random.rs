@@ -7,7 +7,7 @@ use crate::exchange::message_builder::{
     version as version_alone,
 };
 
-use crate::exchange::test_node::{TestNode, prove_sound, run};
+use crate::exchange::test_node::{TestNode, prove_sound, run, run_paused};
 
 /// A number that is often a boundary value.
 fn number() -> impl Strategy<Value = u64> {
@@ -121,28 +121,28 @@ fn changed(mut bytes: Vec<u8>, changes: Vec<Change>) -> Vec<u8> {
 
 /// Returns real messages between nodes 2 and 3. They are too short to be compressed, so
 /// that an edit changes the content.
-fn honest_messages() -> Vec<Vec<u8>> {
-    let (mut a, mut b) = (TestNode::start(2, 1), TestNode::start(3, 1));
+async fn honest_messages() -> Vec<Vec<u8>> {
+    let (mut a, mut b) = (TestNode::start(2, 1).await, TestNode::start(3, 1).await);
     let mut messages = Vec::new();
     for round in 0..3 {
         a.set(&format!("b/{round}"), "text");
         b.set("b/0", &format!("text {round}"));
-        let syn = a.syn(&b.run);
-        let syn_ack = b.receive(&a.run, &syn).unwrap();
-        let ack = a.receive(&b.run, &syn_ack).unwrap();
-        b.receive(&a.run, &ack);
+        let syn = a.syn(&b.run).await;
+        let syn_ack = b.receive(&a.run, &syn).await.unwrap();
+        let ack = a.receive(&b.run, &syn_ack).await.unwrap();
+        b.receive(&a.run, &ack).await;
         messages.extend([syn, syn_ack, ack]);
     }
     messages
 }
 
-fn feed(messages: Vec<Vec<u8>>) {
-    let (mut victim, from) = (TestNode::start(1, 1), run(2, 1));
+async fn feed(messages: Vec<Vec<u8>>) {
+    let (mut victim, from) = (TestNode::start(1, 1).await, run(2, 1));
     for (n, message) in messages.into_iter().enumerate() {
-        victim.receive(&from, message);
+        victim.receive(&from, message).await;
         victim.set("b/0", &n.to_string());
     }
-    prove_sound(&mut victim);
+    prove_sound(&mut victim).await;
 }
 
 proptest! {
@@ -153,15 +153,15 @@ proptest! {
         messages in proptest::collection::vec(some_message(), 1..8),
     ) {
         let first = syn(&[2, 3, 4].map(|n| digest_entry(&id(n), 1, 0)));
-        feed([vec![first], messages].concat());
+        run_paused(feed([vec![first], messages].concat()));
     }
 
     #[test]
     fn altered_honest_messages_do_not_stop_gossip(
         changes in proptest::collection::vec((0..9_usize, changes()), 1..12),
     ) {
-        let honest = honest_messages();
+        let honest = run_paused(honest_messages());
         let change = |(n, changes): (usize, _)| changed(honest[n].clone(), changes);
-        feed(changes.into_iter().map(change).collect());
+        run_paused(feed(changes.into_iter().map(change).collect()));
     }
 }
