@@ -65,8 +65,9 @@ impl RecordSigner {
         if let Some(key) = &self.key {
             self.write(engine, CERTIFICATE_KEY, &key.certificate)?;
         }
-        self.write(engine, BUCKETS_KEY, &buckets.to_string())?;
+        // Release 0.5 misreads a state that has `buckets` but not yet this key.
         self.write(engine, CHECKPOINT_KEY, "0")?;
+        self.write(engine, BUCKETS_KEY, &buckets.to_string())?;
         self.renew_heartbeat_anchors(engine)
     }
 

@@ -24,7 +24,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SigningKey;
 
-pub use codec::{GossipMessage, Run, Value, bucket_key, bucket_text};
+pub use codec::{GossipMessage, Run, Value, bucket_key};
 pub use gossip_loop::{GossipLoop, ReceivedRecords};
 pub use link::{ByzantineLink, Closed};
 pub use scenario::{ByzantineScenario, wait_for_node};
@@ -37,6 +37,8 @@ use crate::{Cluster, create_certificate, in_time};
 pub struct ByzantineMember {
     /// The member's current incarnation.
     pub run: Run,
+    /// The topics that its change streams claim a member of, in the default scope.
+    pub topics: Vec<String>,
     cluster: String,
     endpoint: Endpoint,
     key: Arc<dyn SigningKey>,
@@ -89,6 +91,7 @@ impl ByzantineMember {
         };
         Ok(Self {
             run,
+            topics: Vec::new(),
             cluster: cluster.name().to_owned(),
             endpoint,
             key: ring::sign::any_supported_type(&key)?,
@@ -107,7 +110,8 @@ impl ByzantineMember {
             .endpoint
             .connect(addr, &format!("node.{}", self.cluster))?;
         let connection = in_time("a connection", attempt).await??;
-        let opened = ByzantineLink::open(connection.clone(), &self.run, number).await;
+        let changes = codec::snapshot(ByzantineScenario::SCOPE, &self.topics);
+        let opened = ByzantineLink::open(connection.clone(), &self.run, number, changes).await;
         opened.map_err(|error| match connection.close_reason() {
             Some(reason) => match Closed::of(&reason) {
                 Ok(closed) => closed.into(),

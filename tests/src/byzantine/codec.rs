@@ -3,8 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result, bail, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 
 /// An incarnation of a node, as gossip identifies it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -183,28 +181,21 @@ pub fn bucket_key(scope: &str, pattern: &str, buckets: u32) -> String {
     format!("b/{:x}", hash % u64::from(buckets))
 }
 
-/// Returns the text of a bucket. `topics` are sorted topics of this scope with
-/// their numbers of members.
-pub fn bucket_text(scope: &str, topics: &[(&str, u32)]) -> String {
-    // The format, and a common prefix of the ids with length 0.
-    let mut bytes = vec![2, 0];
-    let mut id = 0_u128;
-    for (pattern, members) in topics {
-        for text in [scope, pattern] {
-            bytes.extend(varint(text.len() as u64));
-            bytes.extend(text.as_bytes());
-        }
-        bytes.extend(varint((*members).into()));
-        for _ in 0..*members {
-            id += 1;
-            // Sets the version 7 and the variant of a UUID.
-            let id = id | 0x7 << 76 | 0b10 << 62;
-            bytes.push(1);
-            bytes.extend(id.to_be_bytes());
-            bytes.extend([0; 2]);
-        }
-    }
-    BASE64.encode(bytes)
+/// Returns the bytes of a change stream with a snapshot that has one member of each topic.
+pub(super) fn snapshot(scope: &str, topics: &[String]) -> Vec<u8> {
+    let string = |text: &str| [varint(text.len() as u64), text.into()].concat();
+    let members = (1_u128..).zip(topics).map(|(number, topic)| {
+        // Sets the version 7 and the variant of a UUID.
+        let id = number | 0x7 << 76 | 0b10 << 62;
+        let scope = [vec![1], string(scope)].concat();
+        let pattern = [vec![0], string(topic)].concat();
+        let full_id = [&[1], &id.to_be_bytes()[..]].concat();
+        let empty_profile = vec![1, 0, 0, 0];
+        [vec![1], scope, pattern, full_id, empty_profile].concat()
+    });
+    let end = [vec![2], varint(topics.len() as u64)].concat();
+    let framed = |message: Vec<u8>| [(message.len() as u16).to_be_bytes().into(), message].concat();
+    members.chain([end]).flat_map(framed).collect()
 }
 
 /// Encodes a number like postcard.

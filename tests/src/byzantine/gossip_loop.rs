@@ -46,12 +46,9 @@ impl GossipLoop {
         self.run_until(link, is_over).await
     }
 
-    /// Nodes take this member for one of release 0.4, and write their first checkpoint once they know it.
     fn has_members_of(&self, node: &str) -> bool {
-        let is_unwritten =
-            |value: &Value| value.key == "checkpoint" && value.value.starts_with('.');
-        let values = self.received.values(node);
-        values.is_ok_and(|values| !values.iter().any(is_unwritten))
+        let values = self.received.values(node).unwrap_or_default();
+        values.iter().any(|value| value.key.starts_with("b/"))
     }
 
     /// Gossips until `is_over` returns true for a received message.

@@ -53,8 +53,13 @@ impl Closed {
 
 impl ByzantineLink {
     /// Exchanges Hello messages on a connection that it has dialled, as this incarnation and
-    /// with this link number.
-    pub(super) async fn open(connection: Connection, run: &Run, number: u64) -> Result<Self> {
+    /// with this link number. The node gets these bytes on its change stream.
+    pub(super) async fn open(
+        connection: Connection,
+        run: &Run,
+        number: u64,
+        changes: Vec<u8>,
+    ) -> Result<Self> {
         let (mut send, mut receive) = connection.open_bi().await?;
         send.write_all(&frame(HELLO, &hello(run, number)?)).await?;
         let (kind, _) = in_time("a Hello", read(&mut receive)).await??;
@@ -78,6 +83,13 @@ impl ByzantineLink {
                 {
                     let _ = received.try_send(message);
                 }
+            }
+        });
+        let followed = connection.clone();
+        tasks.spawn(async move {
+            while let Ok((mut send, mut confirmations)) = followed.accept_bi().await {
+                let _ = send.write_all(&changes).await;
+                while let Ok(Some(_)) = confirmations.read_chunk(usize::MAX, true).await {}
             }
         });
         let lanes = connection.clone();
@@ -185,7 +197,7 @@ fn hello(run: &Run, number: u64) -> Result<Vec<u8>> {
     .concat())
 }
 
-const PROTOCOL: u16 = 11;
+const PROTOCOL: u16 = 12;
 const HELLO: u8 = 1;
 const READY: u8 = 2;
 const GOSSIP: u8 = 3;

@@ -28,6 +28,8 @@ pub struct ByzantineScenario {
 impl ByzantineScenario {
     /// The number of buckets of a Byzantine member, which is the maximum for a node.
     pub const BUCKETS: u32 = 1_024;
+    /// The number of buckets of an honest node, which is the default.
+    pub const HONEST_BUCKETS: u32 = 128;
     /// The scope of the client gateway.
     pub const SCOPE: &str = "default";
 

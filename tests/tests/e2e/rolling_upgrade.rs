@@ -219,7 +219,7 @@ async fn wait_for_delegations(cluster: &Cluster, nodes: &[&str]) -> Result<()> {
     let observer = ByzantineMember::new(cluster, "observer")?;
     let mut gossip = GossipLoop::new(observer.signed_state(1)?);
     let mut link = observer.link(cluster.node(1)?.cluster.parse()?).await?;
-    in_time("gossip", gossip.introduce(&mut link, nodes)).await??;
+    in_time("gossip", gossip.introduce(&mut link, &[])).await??;
     let delegation = async {
         for node in nodes {
             while !delegates(&gossip, node)? {
@@ -237,7 +237,9 @@ async fn wait_for_delegations(cluster: &Cluster, nodes: &[&str]) -> Result<()> {
 /// Returns whether a node's certificate comes with a delegation, which begins with another byte
 /// than any certificate.
 fn delegates(gossip: &GossipLoop, node: &str) -> Result<bool> {
-    let values = gossip.received.values(node)?;
+    let Ok(values) = gossip.received.values(node) else {
+        return Ok(false);
+    };
     let shown = values.iter().find(|value| value.key == "cert");
     let shown = shown.and_then(|value| value.value.rsplit_once('.'));
     let certificates = BASE64.decode(shown.context("there is no certificate")?.0)?;

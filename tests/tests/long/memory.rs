@@ -1,12 +1,8 @@
 //! A node's memory for others is bounded, and is released afterwards.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Result, ensure};
 use tidings_test_client::{Client, QUIET};
-use tidings_tests::byzantine::{
-    ByzantineMember, ByzantineScenario, GossipLoop, bucket_key, bucket_text,
-};
+use tidings_tests::byzantine::{ByzantineMember, ByzantineScenario, GossipLoop};
 use tidings_tests::{Cluster, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,19 +44,9 @@ async fn sixty_thousand_wildcards_of_one_node_take_bounded_memory_on_others() ->
     const WILDCARDS: usize = 60_000;
     const GROWTH_KIB_MAX: u64 = 160 << 10;
     let scenario = ByzantineScenario::up().await?;
-    let attacker = ByzantineMember::new(&scenario.cluster, "mallory")?;
-    let mut state = attacker.signed_state(ByzantineScenario::BUCKETS)?;
-    let topics: Vec<_> = (0..WILDCARDS).map(|n| format!("wild.{n}.*")).collect();
-    let mut buckets: BTreeMap<String, Vec<(&str, u32)>> = BTreeMap::new();
-    for topic in &topics {
-        let key = bucket_key(ByzantineScenario::SCOPE, topic, ByzantineScenario::BUCKETS);
-        buckets.entry(key).or_default().push((topic, 1));
-    }
-    for (key, mut topics) in buckets {
-        topics.sort_unstable();
-        state.set(&key, &bucket_text(ByzantineScenario::SCOPE, &topics))?;
-    }
-    let gossip = GossipLoop::new(state);
+    let mut attacker = ByzantineMember::new(&scenario.cluster, "mallory")?;
+    attacker.topics = (0..WILDCARDS).map(|n| format!("wild.{n}.*")).collect();
+    let gossip = GossipLoop::new(attacker.signed_state(ByzantineScenario::BUCKETS)?);
     let attack = async {
         let spreading = scenario.spread_state(&attacker, &gossip, WILDCARDS);
         let grown = scenario.growth_kib(spreading).await?;

@@ -65,7 +65,13 @@ async fn wait_for_buckets(
 ) -> Result<()> {
     let keys = topics.iter();
     let keys: Vec<_> = keys
-        .map(|topic| bucket_key(ByzantineScenario::SCOPE, topic, ByzantineScenario::BUCKETS))
+        .map(|topic| {
+            bucket_key(
+                ByzantineScenario::SCOPE,
+                topic,
+                ByzantineScenario::HONEST_BUCKETS,
+            )
+        })
         .collect();
     let has_all = |received: &ReceivedRecords| {
         let values = received.values("n3").unwrap_or_default();
