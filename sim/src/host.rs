@@ -206,7 +206,8 @@ impl Host {
         let tasks = TaskGroup::new(self.number);
         let clock_off = self.clock_off.clone();
         let network = env.network.clone();
-        let net = SimNet::new(network, self.number, env.began, clock_off, tasks.clone());
+        let mut net = SimNet::new(network, self.number, env.began, clock_off, tasks.clone());
+        net.has_change_streams = env.plan.change_streams;
         let validity = Validity::starting(net.unix_time(), good_for.unwrap_or(LONG))?;
         let name = name::of(self.number);
         // Every third node has a key that signs slowly, and so delegates to another.

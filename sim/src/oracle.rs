@@ -51,7 +51,7 @@ pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
         Box::<detection::FalseDeath>::default(),
         Box::<accounting::Accounting>::default(),
         Box::<links::Links>::default(),
-        Box::<delivery::Delivery>::default(),
+        Box::new(delivery::Delivery::new(plan)),
         Box::<assurance::Assurance>::default(),
         Box::<barrier::Barrier>::default(),
         Box::<gaps::Gaps>::default(),
@@ -68,7 +68,8 @@ pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
         oracles.push(Box::new(reach::Reach::new(plan)));
     }
     // A certificate that expires cuts its node off, and no event tells of that.
-    if plan.network.is_sound() && plan.network.bytes_per_second == 0 && plan.expiring.is_empty() {
+    let is_quick = plan.network.is_sound() && plan.network.bytes_per_second == 0;
+    if is_quick && plan.change_streams && plan.expiring.is_empty() {
         oracles.push(Box::new(spread::Spread::new(plan)));
     }
     if plan.has_claims() {

@@ -55,6 +55,8 @@ pub struct Plan {
     pub topology: Topology,
     /// Whether nodes fall back to TCP.
     pub tcp: bool,
+    /// Whether links have change streams. Otherwise gossip alone carries the members.
+    pub change_streams: bool,
     /// The bytes a second that each node relays for others; 0 for none.
     pub relay_bytes_per_second_max: usize,
     /// The length of the chaos phase, in seconds. All events happen in it.
@@ -143,6 +145,7 @@ impl Default for Plan {
             network: Conditions::default(),
             topology: Topology::default(),
             tcp: false,
+            change_streams: true,
             relay_bytes_per_second_max: LinksConfig::default().relay_bytes_per_second_max.get(),
             chaos_s: 10.0,
             quiet_s: 3.0,

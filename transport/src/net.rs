@@ -84,6 +84,13 @@ pub trait Net: Debug + Send + Sync + 'static {
         true
     }
 
+    /// Returns whether links on this network have change streams, as by default. Without them, gossip alone
+    /// carries the members, and a message may overtake its publisher's subscriptions. Only tests need that.
+    #[doc(hidden)]
+    fn has_change_streams(&self) -> bool {
+        true
+    }
+
     /// Returns the timers, tasks and monotonic clock for quinn.
     fn runtime(&self) -> Arc<dyn Runtime>;
 

@@ -321,6 +321,7 @@ impl Network<'_> {
                 transport: transport.clone(),
                 assured: Arc::clone(assured),
                 hold: config.links.hold.get(),
+                has_change_streams: net.has_change_streams(),
             });
         }
         Ok((transport, membership, search))

@@ -83,6 +83,7 @@ pub(crate) struct PeerLinks {
     pub(crate) transport: Transport,
     pub(crate) assured: Arc<AssuredTracker>,
     pub(crate) hold: Duration,
+    pub(crate) has_change_streams: bool,
 }
 
 impl Links for PeerLinks {
@@ -109,7 +110,7 @@ impl Links for PeerLinks {
     }
 
     fn carry_changes(&self) -> bool {
-        true
+        self.has_change_streams
     }
 
     fn probe(&self, run: &NodeRun, message: Bytes) {

@@ -56,6 +56,9 @@ pub(crate) struct Additions {
     /// Add named streams to every plan, with outages and drains of their nodes.
     #[arg(long)]
     pub(crate) with_streams: bool,
+    /// Switch the change streams off, so that gossip alone carries the members.
+    #[arg(long)]
+    pub(crate) gossip_only: bool,
 }
 
 impl Additions {
@@ -74,23 +77,20 @@ impl Additions {
         if self.liars {
             plan = draw::with_liars(plan);
         }
+        plan.change_streams = !self.gossip_only;
         plan
     }
 
     /// Returns the options, for a command line that repeats a run.
     pub(crate) fn options(self) -> String {
-        let liars = if self.liars { " --liars" } else { "" };
-        let jobs = if self.with_jobs { " --with-jobs" } else { "" };
-        let streams = if self.with_streams {
-            " --with-streams"
-        } else {
-            ""
-        };
-        let claims = if self.with_claims {
-            " --with-claims"
-        } else {
-            ""
-        };
-        format!("{liars}{jobs}{claims}{streams}")
+        let options = [
+            (self.liars, " --liars"),
+            (self.with_jobs, " --with-jobs"),
+            (self.with_claims, " --with-claims"),
+            (self.with_streams, " --with-streams"),
+            (self.gossip_only, " --gossip-only"),
+        ];
+        let given = options.into_iter().filter(|(is_given, _)| *is_given);
+        given.map(|(_, option)| option).collect()
     }
 }

@@ -30,6 +30,8 @@ pub struct SimNet {
     began: Instant,
     clock_off: Arc<AtomicI64>,
     tasks: TaskGroup,
+    /// Whether its links have change streams, as at first.
+    pub has_change_streams: bool,
 }
 
 impl SimNet {
@@ -48,11 +50,16 @@ impl SimNet {
             began,
             clock_off,
             tasks,
+            has_change_streams: true,
         }
     }
 }
 
 impl Net for SimNet {
+    fn has_change_streams(&self) -> bool {
+        self.has_change_streams
+    }
+
     fn open(&self, _: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let port = self.network.plug(self.host);
         Ok(Arc::new(Socket {

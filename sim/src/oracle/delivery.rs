@@ -8,6 +8,7 @@ use tidings::{MemberId, Topic};
 use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
 use crate::oracle::arrival_log::{Arrival, ArrivalLog};
 use crate::oracle::earlier_subscriptions::EarlierSubscriptions;
+use crate::plan::Plan;
 use crate::plan::event::Reach;
 
 /// Every message reaches each member that the publisher's node showed when it was published,
@@ -36,7 +37,9 @@ use crate::plan::event::Reach;
 pub struct Delivery {
     /// The session of each membership.
     owners: BTreeMap<MemberId, SessionNumber>,
+    /// Stays empty without change streams, because only they keep a message behind subscriptions.
     earlier: EarlierSubscriptions,
+    is_gossip_only: bool,
     /// The messages that have not reached all members yet, by publisher and number.
     messages: BTreeMap<(SessionNumber, u64), Message>,
     /// The messages that a host has received from a publisher.
@@ -92,7 +95,9 @@ struct MissingDelivery {
 impl Oracle for Delivery {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
         let step = truth.step + 1;
-        self.earlier.record(event, truth);
+        if !self.is_gossip_only {
+            self.earlier.record(event, truth);
+        }
         match event {
             TraceEvent::Subscribed {
                 session, member, ..
@@ -182,6 +187,13 @@ impl Oracle for Delivery {
 }
 
 impl Delivery {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        Self {
+            is_gossip_only: !plan.change_streams,
+            ..Self::default()
+        }
+    }
+
     /// Records to whom a message is owed, and checks that its receipt covers their nodes.
     fn check_published(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
         let TraceEvent::Published {

@@ -38,6 +38,10 @@ impl LinkReader {
     /// Follows the peer's changes until the link ends.
     pub(crate) async fn follow_changes(self) {
         let link = &*self.link;
+        if !self.links.tasks.net().has_change_streams() {
+            link.changes_applied.send_replace(Some(u64::MAX));
+            return;
+        }
         while let Some(sink) = self.receiver.change_sink(&link.run).await {
             match self.follow(sink).await {
                 Err(StreamError::Room) => link.changes_applied.send_replace(Some(u64::MAX)),
