@@ -17,7 +17,7 @@ pub struct Limits {
     /// The number of subscriptions of one session. Default 100,000.
     pub subscriptions_per_session_max: Count<1, 100_000_000>,
     /// The metadata of one membership, in bytes of JSON. Default 1 KiB, at most 4 KiB. All nodes
-    /// hold the metadata of all members, and any change in a bucket sends the whole bucket.
+    /// hold the metadata of all members.
     pub metadata_bytes_max: Count<0, METADATA_BYTES_MAX>,
     /// The bytes that the memberships of one session may count. Each counts as if it were
     /// alone in its topic: 20 bytes, the names of scope, topic and agent, and its metadata. Default
