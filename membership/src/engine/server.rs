@@ -135,12 +135,12 @@ impl Server {
         known: &BTreeMap<Alias, u64>,
     ) -> impl Iterator<Item = (Alias, NodeDelta)> + use<> {
         // chitchat would send all states that the digest omits.
-        let entry = |id: &ChitchatId| {
+        let entry = |(id, state): (&ChitchatId, &NodeState)| {
             let version = known.get(&id.generation_id).copied();
-            let version = version.unwrap_or(DigestEntry::NOTHING_WANTED);
+            let version = version.unwrap_or(state.max_version());
             DigestEntry::new(&stand_in(id.generation_id), version)
         };
-        let digest: Vec<_> = self.chitchat().node_states().keys().map(entry).collect();
+        let digest: Vec<_> = self.chitchat().node_states().iter().map(entry).collect();
         let syn_ack = GossipMessage::for_engine(MessageKind::SynAck, &digest, &[]);
         let ack = self.deliver(syn_ack).await;
         let delta = ack.expect("chitchat answers a SynAck").delta.into_iter();

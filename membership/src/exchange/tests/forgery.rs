@@ -333,6 +333,17 @@ async fn node_may_have_only_few_unknown_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn state_with_the_highest_version_does_not_stop_gossip() {
+    let mut tested = TestNode::start(1, 1).await;
+    let highest = of_n2(&certificate(2), &[("b/0", "x", 1 << 53)]);
+    tested.receive(&from(2), ack(&[highest])).await;
+    assert!(tested.state_of(&run(2, 1)).is_some());
+    // Node 2 gets a delta that must leave its own state out.
+    assert!(tested.receive(&from(2), syn(&[])).await.is_some());
+    prove_sound(&mut tested).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn highly_compressible_state_silences_no_node() {
     let (mut rogue, mut victim) = (TestNode::start(2, 1).await, TestNode::start(1, 1).await);
     let texts = "x".repeat(5_000);

@@ -88,6 +88,22 @@ async fn incarnation_that_only_the_receiver_knows_as_replaced_holds_up_no_other(
     assert!(joiner.state_of(&run(2, 1)) == seed.state_of(&run(2, 1)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn state_stays_whole_if_an_older_version_arrives_between_its_parts() {
+    let [mut origin, mut lagging, mut joiner] = TestNode::several().await;
+    fetch(&mut origin, &mut lagging, 1).await;
+    fill(&mut origin);
+    // Once buckets have been rewritten, a state is complete only with its last part.
+    (0..30).for_each(|index| origin.set(&bucket_key(index), "x"));
+    fill(&mut origin);
+
+    fetch(&mut origin, &mut joiner, 1).await;
+    let older = lagging.exchange.engine.get(&origin.run).unwrap().update(0);
+    joiner.receive(&lagging.run, older.unwrap()).await;
+    fetch(&mut origin, &mut joiner, ENOUGH).await;
+    assert!(joiner.state_of(&origin.run) == origin.state_of(&origin.run));
+}
+
 /// Gives a node a state of about four messages.
 fn fill(node: &mut TestNode) {
     let mut rng = StdRng::seed_from_u64(1);
