@@ -36,7 +36,7 @@ use crate::credentials::Keyring;
 use crate::event::EventSink;
 use crate::exchange::Exchange;
 use crate::fault::Fault;
-use crate::gossip::compaction::{compact, drop_checkpoint};
+use crate::gossip::compaction::{compact, drop_checkpoint, shorten_for_departure};
 use crate::gossip::messenger::{Followup, Messenger};
 use crate::gossip::port::Arrival;
 use crate::gossip::publisher::Publisher;
@@ -276,14 +276,16 @@ impl Gossip {
             _ if self.is_leaving => {}
             true => checkpoints.resume(),
             false if checkpoints.is_off() => {}
-            false => self.end_checkpoints().await,
+            false => {
+                self.stop_checkpoints();
+                log_unsigned(drop_checkpoint(self.messenger.engine(), &self.record_signer).await);
+            }
         }
     }
 
-    async fn end_checkpoints(&mut self) {
+    fn stop_checkpoints(&mut self) {
         self.publisher.checkpoints.stop();
         self.shared.checkpoint.send_replace(None);
-        log_unsigned(drop_checkpoint(self.messenger.engine(), &self.record_signer).await);
     }
 
     /// Tells those who wait for a checkpoint that it is complete, if it is.
@@ -329,12 +331,9 @@ impl Gossip {
     /// Announces to all running peers that this node leaves.
     async fn leave(&mut self) {
         self.is_leaving = true;
-        self.publisher.checkpoints.stop();
-        // A peer that is still fetching a long checkpoint would learn of the departure only afterwards.
-        if self.messenger.local().update(0).is_none() {
-            self.end_checkpoints().await;
-        }
+        self.stop_checkpoints();
         let engine = self.messenger.engine();
+        log_unsigned(shorten_for_departure(engine, &self.record_signer).await);
         log_unsigned(self.record_signer.write(engine, LEFT_KEY, "1"));
         self.messenger.announce_departure(&self.peers);
     }

@@ -1,17 +1,17 @@
-//! Drops the keys that past checkpoints have left in this node's gossip state.
+//! Drops keys from this node's gossip state.
 //!
-//! An empty bucket still has a key and a signature. Once such keys take more memory than the rest of the
-//! state, the node writes the rest again. Peers see from the checksum that these values are the whole state.
+//! No message deletes a key. Instead, the node writes all other values again, and peers see from the checksum
+//! that these values are the whole state.
 
 use tidings_identity::SignError;
 
 use crate::engine::Engine;
 use crate::record_signer::RecordSigner;
 use crate::wire::gossip_message::ValueRef;
-use crate::wire::keys::{BUCKET_PREFIX, CHECKPOINT_KEY, is_of_checkpoint};
+use crate::wire::keys::{BUCKET_PREFIX, CHECKPOINT_KEY, RECORD_PREFIX, is_of_checkpoint};
 use crate::wire::signed_record::text;
 
-/// Drops the empty buckets, if that is worth its cost: each peer checks the signatures of all other values again.
+/// Drops the empty buckets once their keys and signatures take more memory than the rest of the state.
 pub(super) async fn compact(engine: &mut Engine, signer: &RecordSigner) -> Result<(), SignError> {
     let is_unused =
         |value: ValueRef<'_>| value.key.starts_with(BUCKET_PREFIX) && text(value.value).is_empty();
@@ -28,8 +28,30 @@ pub(super) async fn drop_checkpoint(
     engine: &mut Engine,
     signer: &RecordSigner,
 ) -> Result<(), SignError> {
+    drop_keys(engine, signer, is_of_checkpoint).await
+}
+
+/// Shortens a state that is longer than an update to what peers need of a node that has left. Otherwise a
+/// peer that lacks parts of it would learn of the departure only after fetching them.
+pub(super) async fn shorten_for_departure(
+    engine: &mut Engine,
+    signer: &RecordSigner,
+) -> Result<(), SignError> {
+    if engine.local().update(0).is_some() {
+        return Ok(());
+    }
+    let is_dropped = |key: &str| is_of_checkpoint(key) || key.starts_with(RECORD_PREFIX);
+    drop_keys(engine, signer, is_dropped).await
+}
+
+/// Drops these keys, which include those of the checkpoint.
+async fn drop_keys(
+    engine: &mut Engine,
+    signer: &RecordSigner,
+    is_dropped: fn(&str) -> bool,
+) -> Result<(), SignError> {
     signer.write(engine, CHECKPOINT_KEY, "")?;
-    let is_kept = |value: ValueRef<'_>| !is_of_checkpoint(value.key);
+    let is_kept = |value: ValueRef<'_>| !is_dropped(value.key);
     if engine.local().values().all(is_kept) {
         return Ok(());
     }

@@ -131,6 +131,12 @@ impl Ledger {
     pub(crate) fn fits_checkpoint(&self, share: usize) -> bool {
         let for_texts = share.saturating_sub(self.buckets * EMPTY_BUCKET_BYTES);
         self.footprint.bytes() <= packed_bytes_max(for_texts.min(CHECKPOINT_BYTES_MAX))
+            && self.fits_buckets(self.footprint.bytes())
+    }
+
+    /// Whether the buckets can hold memberships of this size, apart from the names of their agents.
+    fn fits_buckets(&self, bytes: usize) -> bool {
+        bytes - self.footprint.name_bytes() <= self.buckets * packed_bytes_max(BUCKET_BYTES_MAX)
     }
 
     fn bytes_max(&self) -> usize {
@@ -142,12 +148,10 @@ impl Ledger {
 
     /// Checks that the memberships may grow to `bytes`, and leave as much free as their holder has.
     fn admit(&self, bytes: usize, held: usize) -> Result<(), Excess> {
-        let in_buckets = bytes - self.footprint.name_bytes();
+        let are_buckets_full = self.is_checkpoint_full || !self.fits_buckets(bytes);
         let left = packed_bytes_max(self.bytes_max()).checked_sub(bytes);
         let bytes = bucket_text_bytes(bytes);
         let left = left.ok_or(Excess::Node { bytes })?;
-        let are_buckets_full = self.is_checkpoint_full
-            || in_buckets > self.buckets * packed_bytes_max(BUCKET_BYTES_MAX);
         if self.needs_checkpoints && are_buckets_full {
             return Err(Excess::Buckets);
         }

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use tidings_identity::{Authority, ClusterName, Identity, NodeRun, Revocations, Validity};
 use tidings_membership::{Config, Credentials, MemberId, MemberIds, Membership, Pattern, Scope};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -19,6 +19,8 @@ pub(crate) struct Cluster {
     pub(crate) network: Network,
     authority: Authority,
     nodes: Vec<Node>,
+    /// The memberships of each node.
+    memberships: u16,
     tasks: TaskTracker,
 }
 
@@ -32,11 +34,12 @@ struct Node {
 
 impl Cluster {
     /// Starts all nodes at once.
-    pub(crate) async fn start(count: u16) -> Result<Self> {
+    pub(crate) async fn start(count: u16, memberships: u16) -> Result<Self> {
         let mut cluster = Self {
             network: Network::default(),
             authority: Authority::create(&ClusterName::default(), validity()?)?,
             nodes: Vec::new(),
+            memberships,
             tasks: TaskTracker::new(),
         };
         cluster.tasks.spawn(cluster.network.clone().redial());
@@ -95,6 +98,32 @@ impl Cluster {
     pub(crate) fn gossip_bytes(&self) -> u64 {
         let nodes = self.nodes.iter();
         nodes.map(|node| node.membership.stats().bytes_out).sum()
+    }
+
+    /// Returns the bytes of gossip that the present incarnation of a host has received.
+    pub(crate) fn received_bytes(&self, host: u16) -> u64 {
+        self.nodes[usize::from(host)].membership.stats().bytes_in
+    }
+
+    /// Waits until the present members of each node are in the gossip state of all others.
+    pub(crate) async fn complete_checkpoints(&self) -> Result<()> {
+        let complete = async {
+            for node in &self.nodes {
+                let version = node.membership.written().await.unwrap_or(u64::MAX);
+                let NodeRun {
+                    node: name,
+                    incarnation,
+                    ..
+                } = &node.run;
+                for peer in self.nodes.iter().filter(|peer| peer.run != node.run) {
+                    while !peer.membership.view().has(name, *incarnation, version) {
+                        sleep(POLL_PAUSE).await;
+                    }
+                }
+            }
+        };
+        let complete = timeout(CHECKPOINT_PATIENCE, complete).await;
+        complete.context("a checkpoint has not reached all nodes")
     }
 
     fn check(&self, host: u16) -> Result<()> {
@@ -180,7 +209,7 @@ impl Cluster {
             joined: VecDeque::new(),
             ids: MemberIds::default(),
         };
-        (0..MEMBERSHIPS).try_for_each(|_| node.join())?;
+        (0..self.memberships).try_for_each(|_| node.join())?;
         Ok(node)
     }
 }
@@ -201,10 +230,10 @@ fn validity() -> Result<Validity> {
 }
 
 const SEEDS: u16 = 3;
-/// The memberships of each node.
-const MEMBERSHIPS: usize = 2;
 /// The wall clock, which stands still.
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 const DEPARTURE_MAX: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
+/// The budget of checkpoints is small.
+const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(3_600);
 const PATIENCE: Duration = Duration::from_secs(180);

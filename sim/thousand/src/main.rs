@@ -1,6 +1,6 @@
 //! Runs many instances of the real membership on a simulated clock, over links without QUIC.
 //!
-//! Usage: `tidings-thousand [NODES]`. The nodes form a cluster, take churn, restart one by one, split and
+//! Usage: `tidings-thousand [NODES [MEMBERSHIPS]]`. The nodes form a cluster, take churn, restart one by one, split and
 //! heal. After each step, all views must converge, and no node may call a reachable peer down.
 
 mod cluster;
@@ -17,16 +17,18 @@ use crate::network::HOLD;
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn main() -> Result<()> {
-    let count = std::env::args()
-        .nth(1)
-        .map_or(Ok(1_000), |text| text.parse());
-    let count = count.context("usage: tidings-thousand [NODES]")?;
-    ensure!((4..=10_000).contains(&count), "a run has 4 to 10,000 nodes");
-    simulate(count).await
+    let argument = |index, default| {
+        let text = std::env::args().nth(index);
+        let number = text.map_or(Ok(default), |text| text.parse());
+        number.context("usage: tidings-thousand [NODES [MEMBERSHIPS]]")
+    };
+    let count = argument(1, 1_000)?;
+    ensure!((4..=5_000).contains(&count), "a run has 4 to 5,000 nodes");
+    simulate(count, argument(2, 2)?).await
 }
 
-async fn simulate(count: u16) -> Result<()> {
-    let mut cluster = Cluster::start(count).await?;
+async fn simulate(count: u16, memberships: u16) -> Result<()> {
+    let mut cluster = Cluster::start(count, memberships).await?;
     settle("forming", &cluster).await?;
     println!(
         "gossip until then: {} KiB from each node",
@@ -35,6 +37,19 @@ async fn simulate(count: u16) -> Result<()> {
 
     churn(&mut cluster, count).await?;
     settle("churn", &cluster).await?;
+
+    let start = Instant::now();
+    cluster.complete_checkpoints().await?;
+    println!(
+        "all nodes have all checkpoints {:.1} s later",
+        start.elapsed().as_secs_f64()
+    );
+    cluster.restart(count - 1, false).await?;
+    settle("one restart", &cluster).await?;
+    println!(
+        "gossip until then: {} KiB to that node",
+        cluster.received_bytes(count - 1) / 1_024
+    );
 
     for host in 0..count {
         cluster
@@ -86,6 +101,6 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 mod tests {
     #[tokio::test(start_paused = true)]
     async fn small_cluster_converges_after_each_step() {
-        super::simulate(20).await.unwrap();
+        super::simulate(20, 2).await.unwrap();
     }
 }
