@@ -138,9 +138,14 @@ impl Engine {
         &'a mut self,
         range: &'a NameRange,
     ) -> impl Iterator<Item = (State<'a>, u64)> {
-        let digest = self.server.digest().await;
+        self.server.update_digest().await;
         let engine = &*self;
-        let entry = move |aliased| (engine.state(aliased), digest[&aliased.alias]);
+        let entry = |aliased: &'a Aliased| {
+            (
+                engine.state(aliased),
+                engine.server.listed_version(aliased.alias),
+            )
+        };
         engine.aliased_in(range).map(entry)
     }
 

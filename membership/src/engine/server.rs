@@ -38,6 +38,8 @@ pub(super) struct Server {
     /// Each channel holds one message, because the next one is sent only after the answer.
     inbound: mpsc::Sender<ChitchatMessage>,
     answers: mpsc::Receiver<Option<ChitchatMessage>>,
+    /// The last digest, until a state changes. It serves all pages and peers, because computing it visits every state.
+    digest: Option<BTreeMap<Alias, u64>>,
 }
 
 impl Server {
@@ -58,6 +60,7 @@ impl Server {
             handle,
             inbound,
             answers,
+            digest: None,
         }
     }
 
@@ -113,20 +116,26 @@ impl Server {
 
     /// Lets chitchat apply changes that continue a state.
     pub(super) async fn apply(&mut self, alias: Alias, changes: NodeDelta) {
+        self.digest = None;
         let node = stand_in(alias);
         let delta = [NodeDelta { node, ..changes }];
         self.deliver(GossipMessage::for_engine(MessageKind::Ack, &[], &delta))
             .await;
     }
 
-    /// Returns the version of each state in chitchat's digest.
-    pub(super) async fn digest(&mut self) -> BTreeMap<Alias, u64> {
-        self.handle.gossip(GOSSIP_TASK).expect(ENDED);
-        let syn = self.answer().await.expect("chitchat sends a Syn");
-        let entries = syn.digest.iter();
-        entries
-            .map(|entry| (entry.node.incarnation.get(), entry.version))
-            .collect()
+    /// Lets chitchat compute its digest, unless no state has changed since the last one.
+    pub(super) async fn update_digest(&mut self) {
+        if self.digest.is_none() {
+            self.handle.gossip(GOSSIP_TASK).expect(ENDED);
+            let syn = self.answer().await.expect("chitchat sends a Syn");
+            let entry = |entry: &DigestEntry| (entry.node.incarnation.get(), entry.version);
+            self.digest = Some(syn.digest.iter().map(entry).collect());
+        }
+    }
+
+    /// Returns the version of a state in the digest, which must be [up to date](Self::update_digest).
+    pub(super) fn listed_version(&self, alias: Alias) -> u64 {
+        self.digest.as_ref().expect("it was just updated")[&alias]
     }
 
     /// Returns chitchat's delta for a peer that has these states up to these versions, and wants no others.
@@ -165,6 +174,7 @@ impl Server {
     }
 
     fn chitchat_mut(&mut self) -> &mut Chitchat {
+        self.digest = None;
         self.chitchat.as_mut().expect(CANCELLED)
     }
 

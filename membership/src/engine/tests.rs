@@ -38,7 +38,10 @@ async fn follow(actions: Vec<(u8, Action)>) {
     let mut engine = Engine::start(run(1, 1)).await;
     let mut incarnations = BTreeMap::new();
     let mut model: BTreeMap<u8, BTreeMap<String, u64>> = BTreeMap::new();
-    for (written, (n, action)) in (1..).zip(actions) {
+    let all = NameRange::default();
+    engine.write("lacks", "1.");
+    let mut written = 1;
+    for (n, action) in actions {
         let incarnation = incarnations.entry(n).or_insert(1);
         match action {
             Action::Write(bucket) => {
@@ -58,14 +61,19 @@ async fn follow(actions: Vec<(u8, Action)>) {
                 model.remove(&n);
             }
         }
-        engine.write("lacks", &format!("{written}."));
+        if n == 2 {
+            written += 1;
+            engine.write("lacks", &format!("{written}."));
+        }
         assert_eq!(engine.local().version(), written);
+        for (state, listed) in engine.digest(&all).await {
+            assert_eq!(listed, state.version());
+        }
     }
     assert!(engine.server.len() <= 2 * EMPTY_MIN);
     let runs: Vec<_> = model.keys().map(|n| run(*n, incarnations[n])).collect();
     let bytes = runs.iter().map(|run| engine.get(run).unwrap().bytes());
     assert_eq!(engine.bytes(), bytes.sum::<usize>());
-    let all = NameRange::default();
     let digest = engine.digest(&all).await.skip(1);
     let digest: Vec<_> = digest.map(|(state, at)| (state.run.clone(), at)).collect();
     assert_eq!(digest.len(), runs.len());
