@@ -156,7 +156,7 @@ pub enum GossipError {
 /// Says how to raise the limit on a node's memberships from this value.
 fn more_room(bytes_max: usize) -> &'static str {
     match bytes_max {
-        CHECKPOINT_BYTES_MAX => "raise gossip.memberships_bytes_max and use change streams",
+        CHECKPOINT_BYTES_MAX => "raise gossip.memberships_bytes_max (which needs change streams)",
         _ => "raise gossip.memberships_bytes_max",
     }
 }

@@ -14,6 +14,8 @@ pub(crate) struct Budget {
     /// Whether the node has peers but no change streams. Checkpoints are then as frequent as peers can bear.
     is_only_path: bool,
     tokens: TokenBucket,
+    /// Spreads the spending of saved tokens over time.
+    pace: TokenBucket,
 }
 
 impl Budget {
@@ -25,6 +27,7 @@ impl Budget {
         Self {
             is_only_path,
             tokens,
+            pace: TokenBucket::per_second(LINK_BYTES_PER_SECOND, 0),
         }
     }
 
@@ -50,16 +53,19 @@ impl Budget {
 
     /// Returns when the next update may be written.
     pub(crate) fn available_at(&self, now: Instant) -> Instant {
-        self.tokens.overdrawn_until(now).unwrap_or(now)
+        let paid_at = self.tokens.overdrawn_until(now);
+        paid_at.max(self.pace.overdrawn_until(now)).unwrap_or(now)
     }
 
     /// Pays for an update with these keys and texts, which goes to this many peers.
     pub(crate) fn pay(&mut self, texts: &[(String, String)], peers: usize, now: Instant) {
-        let cost = |(key, text): &(String, String)| match self.is_only_path {
-            true => usize::from(key == CHECKPOINT_KEY),
-            false => (text.len() + VALUE_COST) * peers.max(PEERS_MIN),
-        };
-        self.tokens.overdraw(texts.iter().map(cost).sum(), now);
+        if self.is_only_path {
+            let completed = texts.iter().filter(|(key, _)| key == CHECKPOINT_KEY);
+            return self.tokens.overdraw(completed.count(), now);
+        }
+        let bytes = texts.iter().map(|(_, text)| text.len() + VALUE_COST).sum();
+        self.pace.overdraw(bytes, now);
+        self.tokens.overdraw(bytes * peers.max(PEERS_MIN), now);
     }
 }
 
@@ -70,6 +76,8 @@ const BYTES_PER_SECOND: u64 = 16 << 10;
 const BYTES_BURST: u32 = 2 << 20;
 /// A small cluster pays as if it had this many peers, so that no slow link gets more than this part of the budget.
 const PEERS_MIN: usize = 8;
+/// Gossip shares the control stream with credit and questions, so it must not fill a link of 0.5 Mbit/s.
+const LINK_BYTES_PER_SECOND: u64 = 48 << 10;
 /// Each value counts this many bytes more, for its signature and the time to check it.
 const VALUE_COST: usize = 512;
 /// Clients subscribe in bursts, and a checkpoint of half a burst would waste the budget.

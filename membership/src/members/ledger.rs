@@ -235,7 +235,7 @@ mod tests {
             (0..50_000).try_for_each(|n| node.join(node.0.log.last(), &format!("agent-{n}"), 0))
         };
         let refusal = join_many(&mut node).unwrap_err().to_string();
-        assert!(refusal.contains("use change streams"), "{refusal}");
+        assert!(refusal.contains("needs change streams"), "{refusal}");
         assert!(node.0.fits_checkpoint(usize::MAX));
 
         node.0.needs_checkpoints = false;

@@ -15,7 +15,7 @@ async fn quiet_node_publishes_its_members_within_seconds_although_no_peer_needs_
     let nodes = cluster(3, |_, _| true).await;
     let before = nodes[1].membership.stats().bytes_in;
     nodes[0].join_random(3_000, 1);
-    let version = timeout(SOON, nodes[0].membership.written()).await;
+    let version = timeout(2 * SOON, nodes[0].membership.written()).await;
     let version = version.unwrap().unwrap();
 
     let run = setup(0).run;
@@ -23,6 +23,18 @@ async fn quiet_node_publishes_its_members_within_seconds_although_no_peer_needs_
     until("the peer has the checkpoint", SOON, has).await;
     let received = nodes[1].membership.stats().bytes_in - before;
     assert!(received > 3_000 * 32, "{received} bytes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_never_fills_a_slow_link() {
+    let nodes = cluster(2, |_, _| true).await;
+    nodes[0].join_random(5_000, 1);
+    for _ in 0..10 {
+        let before = nodes[1].membership.stats().bytes_in;
+        sleep(Duration::from_secs(1)).await;
+        let bits = 8 * (nodes[1].membership.stats().bytes_in - before);
+        assert!(bits < 500_000, "{bits} bits in a second");
+    }
 }
 
 #[tokio::test(start_paused = true)]
