@@ -110,7 +110,7 @@ impl ByzantineMember {
             .endpoint
             .connect(addr, &format!("node.{}", self.cluster))?;
         let connection = in_time("a connection", attempt).await??;
-        let changes = codec::snapshot(ByzantineScenario::SCOPE, &self.topics);
+        let changes = codec::snapshot("default", &self.topics);
         let opened = ByzantineLink::open(connection.clone(), &self.run, number, changes).await;
         opened.map_err(|error| match connection.close_reason() {
             Some(reason) => match Closed::of(&reason) {
