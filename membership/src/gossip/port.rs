@@ -17,7 +17,6 @@ use crate::fault::Fault;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::transfers::Transfers;
 use crate::pipe::{Handover, Pipe};
-use crate::wire::gossip_message::TRUNCATED_BYTES_MIN;
 use crate::wire::message_error::MessageError;
 
 pub(super) struct Port {
@@ -78,7 +77,7 @@ impl Port {
 
     /// Sends a SynAck or an Ack, unless it is long and another long one is on its way to this peer.
     pub(super) fn answer(&mut self, to: &NodeRun, message: Vec<u8>) {
-        let is_long = message.len() >= TRUNCATED_BYTES_MIN;
+        let is_long = message.len() >= LONG_BYTES_MIN;
         if is_long && self.transfers.withhold(to) {
             return;
         }
@@ -130,5 +129,7 @@ impl Port {
     }
 }
 
+/// A shorter answer costs too little to be worth a confirmation.
+const LONG_BYTES_MIN: usize = 4_096;
 /// The least time between two warnings about dropped parts.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);

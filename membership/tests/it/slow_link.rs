@@ -26,8 +26,24 @@ async fn peers_do_not_all_forward_the_same_states() {
     join_slowly(14, 450).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn digests_that_have_waited_behind_a_long_message_do_not_multiply_the_rest() {
+    // The rest has several lengths, of which some are just below that of a truncated message.
+    for topics in (1_400..=2_000).step_by(100) {
+        let nodes = join_slowly(1, topics).await;
+        sleep(PATIENCE).await;
+        let received = nodes[1].membership.stats().bytes_in as usize;
+        // A topic takes 48 bytes.
+        assert!(
+            received < 63 * topics,
+            "{received} bytes for {topics} topics"
+        );
+    }
+}
+
 /// Lets node 0 join `peers` nodes, all with this many topics, and waits until all have all topics.
-async fn join_slowly(peers: usize, topics: usize) {
+/// Returns the nodes, with node 0 last.
+async fn join_slowly(peers: usize, topics: usize) -> Vec<Node> {
     let board = Switchboard::default();
     let directions = [(); 2].map(|()| Arc::new(Semaphore::new(1)));
     let mut nodes = Vec::new();
@@ -51,6 +67,7 @@ async fn join_slowly(peers: usize, topics: usize) {
     let is_complete = |node: &Node| node.view().count_memberships().1 == (peers + 1) * topics;
     let have_all = || nodes.iter().rev().all(is_complete);
     until("all have all topics", PATIENCE, have_all).await;
+    nodes
 }
 
 /// The links of one node. Those to and from node 0 share 0.5 Mbit/s in each direction.
