@@ -96,8 +96,11 @@ impl Exchange {
         }
     }
 
-    /// Drops everything about an incarnation. A later one stays.
-    pub(crate) fn forget(&mut self, run: &NodeRun) {
+    /// Drops the state of an incarnation. Unless it has ended for good, peers may send it again at once.
+    pub(crate) fn forget(&mut self, run: &NodeRun, has_ended: bool) {
+        if !has_ended {
+            self.guard.withdraw_receipts(run);
+        }
         self.stop_expecting(run);
         self.engine.forget(run);
     }

@@ -357,7 +357,8 @@ impl Gossip {
         self.peers.hold = shared.links().map_or(Duration::ZERO, Links::hold);
         let mut observed = self.step(|round| round.observe(nodes, &heard));
         for run in &observed.forgotten {
-            self.messenger.exchange.forget(run);
+            let has_ended = self.peers.book.has_ended(run);
+            self.messenger.exchange.forget(run, has_ended);
             shared.forget_heard(&run.node);
         }
         let malformed = &shared.counters.values_malformed;

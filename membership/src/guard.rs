@@ -97,6 +97,11 @@ impl Guard {
         Ok(outcome)
     }
 
+    /// Stops telling peers that they need not send the state of an incarnation.
+    pub(crate) fn withdraw_receipts(&mut self, run: &NodeRun) {
+        self.receipts.withdraw_all(run);
+    }
+
     /// Records which peers have a link. Others cannot send the rest of a state.
     pub(crate) fn check_links(&mut self, is_linked: impl Fn(&NodeRun) -> bool) {
         self.origin_verifier.partial_states.check_links(is_linked);

@@ -404,7 +404,7 @@ impl Membership {
     /// of that state. A peer shows the memberships once its view [has](View::has) this incarnation at
     /// that version. Returns `None` once membership has ended.
     ///
-    /// That takes a second or more, and minutes under churn. While the memberships are too many for gossip,
+    /// Beside change streams that takes a second, or minutes and longer after many changes. While the memberships are too many for gossip,
     /// the call keeps waiting. To wait for linked peers, use [`last_change`](Self::last_change) instead.
     pub fn written(&self) -> impl Future<Output = Option<u64>> + Send + use<> {
         let change = self.last_change();

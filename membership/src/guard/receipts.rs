@@ -38,6 +38,12 @@ impl Receipts {
         }
     }
 
+    pub(super) fn withdraw_all(&mut self, node: &NodeRun) {
+        for receipts in self.by_peer.values_mut() {
+            receipts.remove(node);
+        }
+    }
+
     /// Returns whether the receipt is news for the peer.
     pub(super) fn add(
         &mut self,

@@ -104,6 +104,22 @@ async fn state_stays_whole_if_an_older_version_arrives_between_its_parts() {
     assert!(joiner.state_of(&origin.run) == origin.state_of(&origin.run));
 }
 
+#[tokio::test(start_paused = true)]
+async fn forgotten_state_is_fetched_again_unless_its_node_has_ended() {
+    for has_ended in [false, true] {
+        let [mut origin, mut seed, mut joiner] = TestNode::several().await;
+        fill(&mut origin);
+        fetch(&mut origin, &mut seed, ENOUGH).await;
+        fetch(&mut seed, &mut joiner, ENOUGH).await;
+
+        joiner.exchange.forget(&origin.run, has_ended);
+        // A seed ignores a Syn that it has just answered.
+        tokio::time::advance(std::time::Duration::from_secs(3)).await;
+        fetch(&mut seed, &mut joiner, ENOUGH).await;
+        assert_eq!(joiner.state_of(&origin.run).is_none(), has_ended);
+    }
+}
+
 /// Gives a node a state of about four messages.
 fn fill(node: &mut TestNode) {
     let mut rng = StdRng::seed_from_u64(1);

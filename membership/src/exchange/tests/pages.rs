@@ -82,7 +82,7 @@ async fn node_beyond_the_limit_is_refused_until_another_is_forgotten() {
     assert_eq!(received.without_room, [excess.run.clone()]);
     assert_eq!(tested.state_of(&excess.run), None);
 
-    tested.exchange.forget(&long_named(1));
+    tested.exchange.forget(&long_named(1), true);
     tested.receive(&excess.run, greeting).await;
     excess.set("b/0", "news");
     let own_name = NameRange::only(&excess.run.node);
