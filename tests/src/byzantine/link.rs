@@ -75,8 +75,13 @@ impl ByzantineLink {
                 }
             }
         });
+        let answers = frames.clone();
         tasks.spawn(async move {
             while let Ok((kind, body)) = read(&mut receive).await {
+                // A node sends its next long answer only after a question has shown that the last one has arrived.
+                if let (ASK, Some(number)) = (kind, body.get(..8)) {
+                    let _ = answers.send(frame(ANSWER, number)).await;
+                }
                 // A full queue drops messages, so that the node can continue to send.
                 if kind == GOSSIP
                     && let Ok(message) = GossipMessage::parse(&body)
@@ -201,6 +206,8 @@ const PROTOCOL: u16 = 12;
 const HELLO: u8 = 1;
 const READY: u8 = 2;
 const GOSSIP: u8 = 3;
+const ASK: u8 = 7;
+const ANSWER: u8 = 8;
 const CONFIRM: u8 = 10;
 const LANE_HEADER_BYTES: usize = 25;
 const VIOLATION: u64 = 6;
