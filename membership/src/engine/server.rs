@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::future::{pending, ready};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -38,6 +40,7 @@ pub(super) struct Server {
     /// Each channel holds one message, because the next one is sent only after the answer.
     inbound: mpsc::Sender<ChitchatMessage>,
     answers: mpsc::Receiver<Option<ChitchatMessage>>,
+    has_panicked: Arc<AtomicBool>,
     /// The last digest, until a state changes. It serves all pages and peers, because computing it visits every state.
     digest: Option<BTreeMap<Alias, u64>>,
 }
@@ -47,10 +50,12 @@ impl Server {
     pub(super) async fn start() -> Self {
         let (inbound, messages) = mpsc::channel(1);
         let (answer, answers) = mpsc::channel(1);
+        let has_panicked = Arc::default();
         let socket = TaskSocket {
             messages,
             answer,
             owes_answer: false,
+            has_panicked: Arc::clone(&has_panicked),
         };
         let transport = TaskTransport(Mutex::new(Some(socket)));
         let handle = spawn_chitchat(config(), Vec::new(), &transport).await;
@@ -60,6 +65,7 @@ impl Server {
             handle,
             inbound,
             answers,
+            has_panicked,
             digest: None,
         }
     }
@@ -126,7 +132,7 @@ impl Server {
     /// Lets chitchat compute its digest, unless no state has changed since the last one.
     pub(super) async fn update_digest(&mut self) {
         if self.digest.is_none() {
-            self.handle.gossip(GOSSIP_TASK).expect(ENDED);
+            let _ = self.handle.gossip(GOSSIP_TASK);
             let syn = self.answer().await.expect("chitchat sends a Syn");
             let entry = |entry: &DigestEntry| (entry.node.incarnation.get(), entry.version);
             self.digest = Some(syn.digest.iter().map(entry).collect());
@@ -157,14 +163,19 @@ impl Server {
     }
 
     async fn deliver(&mut self, message: ChitchatMessage) -> Option<GossipMessage> {
-        self.inbound.send(message).await.expect(ENDED);
+        let _ = self.inbound.send(message).await;
         self.answer().await
     }
 
-    /// Lets the server's task work until it has answered, or is known to have no answer.
+    /// Lets the server's task work until it has answered, or is known to have no answer. This also notices
+    /// the end of that task, so callers ignore a failure to send to it.
     async fn answer(&mut self) -> Option<GossipMessage> {
         self.chitchat = None;
-        let answer = self.answers.recv().await.expect(ENDED);
+        let Some(answer) = self.answers.recv().await else {
+            assert!(!self.has_panicked.load(SeqCst), "chitchat has panicked");
+            // The runtime is shutting down, and is about to cancel this task too.
+            return pending().await;
+        };
         self.chitchat = Some(self.handle.chitchat().lock_owned().await);
         answer.as_ref().map(GossipMessage::from_engine)
     }
@@ -221,6 +232,7 @@ struct TaskSocket {
     answer: mpsc::Sender<Option<ChitchatMessage>>,
     /// Whether chitchat has received a message, and has not answered it.
     owes_answer: bool,
+    has_panicked: Arc<AtomicBool>,
 }
 
 /// The return type of the methods of chitchat's traits.
@@ -270,6 +282,12 @@ impl TaskSocket {
     }
 }
 
+impl Drop for TaskSocket {
+    fn drop(&mut self) {
+        self.has_panicked.store(std::thread::panicking(), SeqCst);
+    }
+}
+
 /// The name and the address of every node, as chitchat knows them. No socket is opened at either address.
 const NAME: &str = "n";
 const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
@@ -277,5 +295,32 @@ const GOSSIP_TASK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST),
 /// Thirty years.
 const NEVER: Duration = Duration::from_hours(30 * 365 * 24);
 
-const ENDED: &str = "chitchat runs until its handle is dropped";
 const CANCELLED: &str = "a call is cancelled only when gossip ends";
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn cancelled_server_causes_no_panic() {
+        let mut server = Server::start().await;
+        server.handle.abort();
+        let waited = timeout(Duration::from_secs(1), server.update_digest()).await;
+        assert!(waited.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    #[should_panic = "chitchat has panicked"]
+    async fn panic_of_the_server_reaches_the_gossip_task() {
+        let mut server = Server::start().await;
+        // chitchat's own digest then fills the whole answer to a Syn.
+        (1..3_000).for_each(|alias| server.empty(alias));
+        let syn = ChitchatMessage::Syn {
+            cluster_id: String::new(),
+            digest: Default::default(),
+        };
+        let _ = timeout(Duration::from_secs(1), server.deliver(syn)).await;
+    }
+}
