@@ -56,7 +56,9 @@ pub mod claims {
     pub use crate::features::claims::error::ClaimError;
     pub use crate::features::claims::listing::{ClaimInfo, ClaimPage};
     pub use crate::features::claims::options::{ClaimOptions, ClaimTtl};
+    pub use crate::features::claims::release::ForcedRelease;
     pub use crate::features::claims::ticket::Claimant;
+    pub use crate::features::claims::wait::{ClaimWait, WaitCode};
     pub use crate::session::claims::Claim;
 }
 
@@ -161,7 +163,7 @@ pub mod jobs {
     pub use crate::features::jobs::store::repair::{
         StoreRepair, StoreRepairError, count_unfinished, repair_store,
     };
-    pub use crate::features::jobs::worker::{Job, RetryDelay, Worker, WorkerControl};
+    pub use crate::features::jobs::worker::{Job, RetryDelay, StopTimeout, Worker, WorkerControl};
     pub use crate::session::job_output::{JobFollowing, JobOutput};
     pub use crate::session::jobs::Jobs;
 }

@@ -29,6 +29,7 @@ mod tasks;
 pub(crate) mod telemetry;
 mod wiring;
 
+mod fence_bound;
 mod gateways;
 
 use std::net::SocketAddr;
@@ -53,7 +54,7 @@ use self::data_dir::cluster_record::ClusterRecord;
 use self::data_dir::lock::DirLock;
 use self::error::RenewError;
 use self::last_values::succession;
-use self::search::Search;
+use self::search::{SEARCH_MAX, Search};
 use crate::core::registry::OpenError;
 use crate::core::stats::Stats;
 use crate::features::agents::listing::{AgentFilter, AgentPage, Sources};
@@ -491,7 +492,13 @@ impl Node {
         let membership = self.sessions().membership.clone();
         let search = Arc::clone(&self.inner.search);
         let first_seeds = search.addrs().borrow().clone();
-        let until = Instant::now() + SEEDS_WAIT;
+        let began = Instant::now();
+        // Without seeds and remembered peers, a restarted node learns of its cluster only when a peer dials its port.
+        let Config {
+            listen, data_dir, ..
+        } = self.config();
+        let may_have_forgotten =
+            self.transport().is_some() && listen.port() != 0 && data_dir.is_none();
         move || {
             let view = membership.view();
             let have_all_answered = || {
@@ -505,7 +512,8 @@ impl Node {
                     .all(is_live)
             };
             match view.has_live_peer() {
-                true => Instant::now() >= until || is_enough(&view) && have_all_answered(),
+                true => began.elapsed() >= SEEDS_WAIT || is_enough(&view) && have_all_answered(),
+                false if may_have_forgotten => began.elapsed() >= SEARCH_MAX,
                 false => search.is_over(false),
             }
         }
@@ -527,8 +535,14 @@ impl Inner {
         let drain = self.config.drain.get();
         let until = Instant::now() + drain;
         self.sessions.leaving.cancel();
-        // Holders need their sessions to finish their work. Successors of slower ones wait for the TTL.
-        let _ = timeout(drain / 4, claims_released).await;
+        // Holders and workers need their sessions to finish their work. Successors of slower holders wait for the TTL.
+        let _ = tokio::join!(
+            timeout(drain / 4, claims_released),
+            timeout(drain / 4, async {
+                #[cfg(feature = "jobs")]
+                self.jobs.router.stop_serial_attempts().await;
+            })
+        );
         self.sessions.stop();
         self.draining.close();
         let goodbye = async {
@@ -557,6 +571,8 @@ impl Inner {
         if timeout(TASKS_END, self.tasks.wait()).await.is_err() {
             warn!("some tasks did not end in time");
         }
+        fence_bound::store_last_number(&self.sessions.claims, self.config.data_dir.as_deref())
+            .await;
     }
 }
 

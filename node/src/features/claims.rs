@@ -5,7 +5,7 @@
 //! they know its ticket and have none before it. The [arbiter] decides this without I/O, the [service]
 //! connects it with sessions, and the [task] connects it with peers.
 //!
-//! Nothing here is stored on disk, and no message is routed: the holder's session makes an ordinary
+//! Only a bound on the [numbers] is stored on disk, and no message is routed: the holder's session makes an ordinary
 //! subscription. `docs/claim-protocol.md` explains why the rules are safe.
 
 mod arbiter;
@@ -13,11 +13,14 @@ pub(crate) mod error;
 mod leases;
 mod lines;
 pub(crate) mod listing;
+mod numbers;
 pub(crate) mod options;
 mod polls;
+pub(crate) mod release;
 pub(crate) mod service;
 pub(crate) mod task;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;
+pub(crate) mod wait;
 pub(crate) mod wire;

@@ -37,6 +37,7 @@ pub(crate) mod schedule;
 mod scheduler;
 mod seal;
 pub(crate) mod service;
+mod sides;
 pub(crate) mod stats;
 mod status;
 pub(crate) mod store;

@@ -58,6 +58,7 @@ impl Operation {
         MONITOR,
         WATCH_DRAIN,
         DRAIN,
+        FORCE_RELEASE,
         PUBLIC,
     ];
 
@@ -142,6 +143,7 @@ const CONTINUE: Operation = Operation {
         "$TIDINGS.credit.{number}",
         "$TIDINGS.job.attempt.{number}",
         "$TIDINGS.job.stops",
+        "$TIDINGS.job.stop_timeout.{time}",
         "$TIDINGS.stream.push.named.{stream}.{topic}",
         "$TIDINGS.stream.finish.named.{stream}.{topic}",
         "$TIDINGS.stream.fail.named.{stream}.{topic}",
@@ -368,6 +370,11 @@ const WATCH_DRAIN: Operation = Operation {
 const DRAIN: Operation = Operation {
     http: &["POST /v1/drain"],
     ..Operation::new("Drain the node", &[&[Operate]])
+};
+
+const FORCE_RELEASE: Operation = Operation {
+    http: &["POST /v1/topics/{topic}/claims/release"],
+    ..Operation::new("Force the release of a claim", &[&[Operate], &[ViewScope]])
 };
 
 const PUBLIC: Operation = Operation {

@@ -15,7 +15,7 @@ use crate::core::questions::{Body, NotUnderstood, NotYet, Yes};
 use crate::features::agents::wire::{AgentsQuery, AgentsReply};
 use crate::features::calls::wire::{Answer, LongCall, PullPart, PushPart, Query};
 use crate::features::changes::recall::ChangesQuery;
-use crate::features::claims::wire::ClaimQuery;
+use crate::features::claims::wire::{ClaimQuery, ReleaseQuery};
 use crate::features::everywhere::rounds::ChangeQuery;
 use crate::features::explanation::TopicQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
@@ -144,6 +144,8 @@ impl OpenQuestions {
             return sessions
                 .claims
                 .receive((node, incarnation), query, answering);
+        } else if let Some(query) = ReleaseQuery::decode(&question) {
+            sessions.claims.force_release(&query).encode()
         } else if let Some(query) = Query::decode(&question) {
             return calls.receive(node, query, answering);
         } else if let Some(call) = LongCall::decode(&question) {

@@ -6,10 +6,13 @@ use std::time::Duration;
 use tidings_membership::{Pattern, Scope, Topic, View};
 use tokio::time::sleep;
 
-use super::Node;
+use super::{Node, fence_bound};
 use crate::features::claims::error::ClaimError;
 use crate::features::claims::listing::{ClaimPage, list};
+use crate::features::claims::release::{ForcedRelease, force};
 use crate::features::claims::task::ClaimTask;
+use crate::features::claims::ticket::Name;
+use crate::features::claims::wait::ClaimWait;
 
 impl Node {
     /// Returns up to `limit` claims whose topics match the pattern, with their holders and standbys, as
@@ -24,6 +27,27 @@ impl Node {
         list(&self.view(), scope, pattern, after, limit)
     }
 
+    /// Returns up to `limit` claims of all scopes that have standbys but no holder, with the reasons.
+    pub fn waiting_claims(&self, limit: usize) -> Vec<(Scope, Topic, ClaimWait)> {
+        self.sessions().claims.waits(limit)
+    }
+
+    /// Returns the number of claims that the sessions of this node hold.
+    pub fn held_claims(&self) -> usize {
+        self.sessions().claims.count_held_by_sessions()
+    }
+
+    /// Takes a claim from its holder, which gets 5 s to release it. Standbys also stop waiting for the TTL of
+    /// claimants whose nodes are down. A holder that is frozen or cut off may then work beside its successor.
+    pub async fn force_release(&self, scope: Scope, topic: Topic) -> ForcedRelease {
+        force(
+            &self.sessions().claims,
+            self.transport(),
+            Name { scope, topic },
+        )
+        .await
+    }
+
     /// Tells all claimants on this node that their claims have ended, and refuses new claims. The future
     /// resolves when the holders have released their claims, so that successors need not wait for the TTL.
     ///
@@ -36,6 +60,9 @@ impl Node {
 
     pub(super) fn spawn_claims(&self) {
         let sessions = Arc::clone(self.sessions());
+        if let Some(dir) = &self.config().data_dir {
+            self.spawn(fence_bound::store(Arc::clone(&sessions.claims), dir));
+        }
         let has_searched = self.has_searched(View::has_live_peer);
         let task = ClaimTask::new(
             Arc::clone(&sessions.claims),

@@ -101,6 +101,19 @@ impl Node {
         self.inner.jobs.router.running_attempts()
     }
 
+    /// Returns how many of the [running attempts](Self::running_attempts) are at serial jobs.
+    pub fn running_serial_attempts(&self) -> usize {
+        self.inner.jobs.router.running_serial_attempts()
+    }
+
+    /// [Drains](Self::drain_workers) the workers, and tells them to give their serial jobs back. Returns when they
+    /// have done so, or their [stop timeouts](crate::jobs::Job::stop_timeout) have passed.
+    ///
+    /// [`leave`](Self::leave) does the same within a quarter of its `drain` time, and then frees the keys.
+    pub async fn stop_serial_attempts(&self) {
+        self.inner.jobs.router.stop_serial_attempts().await;
+    }
+
     /// Resolves when a leaving node has closed its job store, so that its
     /// [`job_stats`](Self::job_stats) are final. Its tasks still run then.
     pub async fn jobs_closed(&self) {

@@ -332,7 +332,7 @@ impl Search {
 /// Until then it is not ready, so that nobody gets a view without the other nodes where that can be
 /// avoided. By default Kubernetes asks every 10 s whether a pod is ready. So a node that stays
 /// alone, such as the first one of a set, is ready when it is asked for the second time.
-const SEARCH_MAX: Duration = Duration::from_secs(8);
+pub(super) const SEARCH_MAX: Duration = Duration::from_secs(8);
 /// The interval between two lookups of a name while the node has no peer.
 const RETRY: Duration = Duration::from_secs(1);
 /// The interval while it has one.

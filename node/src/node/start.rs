@@ -23,7 +23,7 @@ use super::receiving::Receiver;
 use super::search::Search;
 use super::stored::Stored;
 use super::tasks::Queues;
-use super::{Inner, Node, wiring};
+use super::{Inner, Node, fence_bound, wiring};
 use crate::core::broker::Broker;
 use crate::core::clock::Clock;
 use crate::core::flow::credit_gate::CreditGate;
@@ -155,7 +155,13 @@ impl Node {
         let (polls, long_polls) = LongPolls::new();
         let (ended, ended_sessions) = mpsc::unbounded_channel();
         let token = unfinished.disarm();
-        let claims = Arc::new(Claims::new(name.clone(), membership.clone(), clock.clone()));
+        let bound = config.data_dir.as_deref().map(fence_bound::load);
+        let claims = Arc::new(Claims::new(
+            name.clone(),
+            membership.clone(),
+            clock.clone(),
+            bound,
+        ));
         let streams = Arc::new(LocalStreams::new(name, incarnation, &limits));
         let sessions = Arc::new(Sessions {
             naming: Naming::new(
@@ -249,12 +255,20 @@ impl Setup {
     }
 }
 
-/// The optional features of which peers must know that this build lacks them.
-const LACKING: &[&str] = if cfg!(feature = "jobs") {
-    &[]
-} else {
+/// Returns the optional features of which peers must know that this node lacks them.
+#[cfg(feature = "jobs")]
+fn lacking(config: &Config) -> &'static [&'static str] {
+    if config.jobs.takes_copies {
+        &[]
+    } else {
+        &["copies"]
+    }
+}
+
+#[cfg(not(feature = "jobs"))]
+fn lacking(_: &Config) -> &'static [&'static str] {
     &["jobs"]
-};
+}
 
 /// The parts of a starting node that its links and its membership need.
 struct Network<'a> {
@@ -305,7 +319,7 @@ impl Network<'_> {
         );
         let tasks = &self.tasks;
         let membership = Membership::start_lacking(
-            (config.gossip.clone(), LACKING),
+            (config.gossip.clone(), lacking(config)),
             NodeRun::new(broker.node.clone(), self.stored.run.incarnation, advertised),
             self.cluster.clone(),
             credentials,

@@ -12,6 +12,7 @@ use crate::features::claims::error::ClaimError;
 use crate::features::claims::options::ClaimOptions;
 use crate::features::claims::service::{ClaimKey, Entered};
 use crate::features::claims::ticket::{Name, Ticket};
+use crate::features::claims::wait::ClaimWait;
 
 /// A session's claim on a topic, which it holds or waits for. Dropping it releases the claim.
 ///
@@ -171,7 +172,13 @@ impl Claim {
         Ok(fence)
     }
 
-    /// Resolves when [`check`](Self::check) has a new result, or the claim has ended.
+    /// Returns why this standby waits although no live node holds the claim. Only the first standby of each
+    /// node has a reason.
+    pub fn wait(&self) -> Option<ClaimWait> {
+        self.session.node.claims.wait_of(self.key)
+    }
+
+    /// Resolves when [`check`](Self::check) or [`wait`](Self::wait) has a new result, or the claim has ended.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut status = self.entered.status.clone();
         async move { _ = status.changed().await }

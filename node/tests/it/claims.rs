@@ -1,10 +1,14 @@
 //! Claims through the library. The simulator has the faults.
 
-use tidings::access::{Access, Denied, Rights, Rules};
-use tidings::claims::{ClaimError, ClaimOptions};
-use tidings::{Config, Message, Node, Scope, SessionOptions, SubscribeOptions, Topic};
+use std::time::Duration;
 
-use crate::support::{cluster, next, open_session, until};
+use tidings::access::{Access, Denied, Rights, Rules};
+use tidings::claims::{ClaimError, ClaimOptions, ClaimWait, WaitCode};
+use tidings::{Config, Message, Node, Scope, SessionOptions, SubscribeOptions, Topic};
+use tokio::time::{sleep, timeout};
+
+use crate::DEADLINE;
+use crate::support::{authority, cluster, identity, next, open_session, start_node, until};
 
 fn planner() -> Topic {
     "planner".parse().unwrap()
@@ -168,4 +172,120 @@ async fn claims_are_listed_in_pages() {
     assert_eq!(first, "b.1 b.2");
     assert_eq!(list("b.*", after), ("b.3".into(), None));
     assert_eq!(list("b.2", None), ("b.2".into(), None));
+}
+
+#[tokio::test]
+async fn standby_says_that_it_waits_for_a_dead_holder_until_an_operator_releases_the_claim() {
+    let authority = authority();
+    let first = start_node(&authority, "n1", None, Config::default()).await;
+    let second = start_node(&authority, "n2", Some(&first), Config::default()).await;
+    let third = start_node(&authority, "n3", Some(&first), Config::default()).await;
+    until("all nodes have met", || {
+        [&first, &second, &third]
+            .iter()
+            .all(|node| node.nodes().len() == 3)
+    })
+    .await;
+    let (holder, inbox) = open_session(&third);
+    let held = holder.claim_with(&planner(), lasting(true)).await.unwrap();
+    let (standby, _inbox) = open_session(&second);
+    let mut claim = standby.stand_by(&planner(), lasting(true)).unwrap();
+    held.abandon();
+    drop((holder, inbox, third));
+
+    let is_explained = |wait: Option<ClaimWait>| {
+        wait.is_some_and(|wait| wait.code == WaitCode::HolderDown && wait.until_ms.is_some())
+    };
+    until("the standby knows why it waits", || {
+        is_explained(claim.wait())
+    })
+    .await;
+    until("another node shows the reason", || {
+        let page = first.claims(&Scope::default(), None, None, 1);
+        is_explained(page.claims[0].wait) && first.waiting_claims(8).len() == 1
+    })
+    .await;
+    let release = first.force_release(Scope::default(), planner()).await;
+    assert!(release.released && release.unanswered.is_empty());
+    timeout(DEADLINE, claim.held()).await.unwrap().unwrap();
+    assert_eq!(claim.wait(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn forced_release_does_not_wait_for_the_ttl_of_a_hung_holder() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let (session, _inbox) = open_session(&node);
+    assert!(
+        !node
+            .force_release(Scope::default(), planner())
+            .await
+            .released
+    );
+    let hung = session.claim_with(&planner(), lasting(true)).await.unwrap();
+    let mut standby = session.stand_by(&planner(), lasting(true)).unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert!(
+        node.force_release(Scope::default(), planner())
+            .await
+            .released
+    );
+    assert_eq!(hung.lost().await, ClaimError::Forced);
+    assert_eq!(standby.check(), Ok(None), "the holder may still stop");
+    timeout(DEADLINE, standby.held()).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn restarted_first_node_without_a_data_directory_respects_a_held_claim() {
+    let authority = authority();
+    let first = start_node(&authority, "n1", None, Config::default()).await;
+    let second = start_node(&authority, "n2", Some(&first), Config::default()).await;
+    until("the nodes have met", || second.nodes().len() == 2).await;
+    let (holder, _inbox) = open_session(&second);
+    let _held = holder.claim_with(&planner(), lasting(true)).await.unwrap();
+    let config = Config {
+        listen: first.addr().unwrap(),
+        ..Config::default()
+    };
+    first.leave().await;
+    drop(first);
+
+    // The socket closes a moment after its node.
+    let first = loop {
+        match Node::start(config.clone(), Some(identity(&authority, "n1"))).await {
+            Ok(node) => break node,
+            Err(_) => sleep(Duration::from_millis(10)).await,
+        }
+    };
+    let (session, _inbox) = open_session(&first);
+    let refusal = session
+        .claim_with(&planner(), lasting(false))
+        .await
+        .unwrap_err();
+    assert_eq!(refusal.code(), "taken");
+}
+
+#[tokio::test]
+async fn data_directory_remembers_fences_that_are_ahead_of_the_clock() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut last = 1 << 52;
+    std::fs::write(directory.path().join("fence"), last.to_string()).unwrap();
+    for _ in 0..3 {
+        let config = Config {
+            data_dir: Some(directory.path().into()),
+            ..Config::default()
+        };
+        let node = Node::start(config, None).await.unwrap();
+        let fence = open_session(&node)
+            .0
+            .claim(&planner())
+            .await
+            .unwrap()
+            .fence();
+        assert!(
+            (last + 1..last + 2_000_000).contains(&fence),
+            "{fence} after {last}"
+        );
+        last = fence;
+        node.leave().await;
+    }
 }

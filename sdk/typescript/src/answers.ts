@@ -36,11 +36,17 @@ export interface Claimant {
   node: string;
 }
 
+export interface ClaimWait {
+  code: "starting" | "holder_down" | "too_few_nodes" | "new_nodes" | "silent_node" | "unreachable_rival" | "other";
+  until_ms?: number;
+}
+
 export interface ClaimInfo {
   holder?: Claimant;
   standby_count: number;
   standbys: Array<Claimant>;
   topic: string;
+  wait?: ClaimWait;
 }
 
 export interface ClaimPage {

@@ -21,7 +21,7 @@ pub use agents::{AgentAnswer, AgentPageAnswer};
 pub(crate) use checkup::jobs_lacking_copies;
 pub use checkup::{
     AuthorityAnswer, CertificateAnswer, CheckupAnswer, LimitAnswer, PauseAnswer, PeerCheckupAnswer,
-    RenewalAnswer,
+    RenewalAnswer, WaitingClaimAnswer,
 };
 pub use claims::{ClaimEnd, ClaimNotice};
 pub use drain::{DrainAnswer, DrainJobs, DrainProgress, DrainStreams};

@@ -40,6 +40,10 @@ pub(crate) async fn drain(node: &Node, clients: &Clients) {
             () = sleep(period) => clients.streams().give_up(node),
             () = finished => {}
         }
+        // Closing a worker's connection would free its serial keys. The shutdown first tells it to stop.
+        if node.running_serial_attempts() > 0 {
+            return;
+        }
         steps.await;
     };
     with_progress(node, clients, streams).await;
@@ -48,9 +52,17 @@ pub(crate) async fn drain(node: &Node, clients: &Clients) {
 /// See [`Sidecar::shut_down`](crate::Sidecar::shut_down).
 pub(crate) async fn shut_down(node: &Node, clients: &Clients) -> DrainJobs {
     node.drain_workers();
+    let (jobs, claims) = (node.running_attempts(), node.held_claims());
+    if jobs + claims > 0 {
+        warn!(
+            "the node has cut work (running jobs: {jobs}, held claims: {claims}); a drain lets jobs finish, \
+             and tells holders to move"
+        );
+    }
     let claims = timeout(CLAIM_RELEASE_MAX, node.drain_claims());
     let _ = tokio::join!(
         claims,
+        timeout(JOB_HAND_OVER_MAX, node.stop_serial_attempts()),
         timeout(JOB_HAND_OVER_MAX, clients.shared_calls().finished()),
         with_progress(node, clients, node.hand_over_jobs(JOB_HAND_OVER_MAX))
     );

@@ -10,7 +10,7 @@ use async_nats::Client;
 use futures::future::try_join_all;
 use serde_json::Value;
 use tidings_tests::{Cluster, Inbox, parameter, previous_binary, wait_until};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const AGENTS: usize = 30;
 const NAMES_AT_ONCE: usize = 10;
@@ -96,6 +96,34 @@ async fn claim_that_needs_a_majority_never_has_two_holders() -> Result<()> {
     third.0.stays_empty(QUIET).await?;
     second.release().await?;
     ensure!(third.held().await? > second_fence);
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn claim_that_needs_a_majority_outlasts_a_connection_that_a_proxy_closes() -> Result<()> {
+    let cluster = Cluster::up(2)?;
+    let mut holder = tidings_test_client::Client::connect(&cluster.node(1)?.client).await;
+    holder
+        .send("CONNECT {\"verbose\":false}\r\nSUB $TIDINGS.claim.min_nodes=2.planner 1\r\n")
+        .await;
+    let renewed_at = loop {
+        let renewed_at = Instant::now();
+        let notices = holder.ask("").await.concat();
+        ensure!(!notices.contains("refused"), "{notices}");
+        if notices.contains(r#""event":"held""#) {
+            break renewed_at;
+        }
+        sleep(QUIET).await;
+    };
+    drop(holder);
+    Claim::at(&cluster, 2, "min_nodes=2.planner")
+        .await?
+        .held()
+        .await?;
+    ensure!(
+        renewed_at.elapsed() >= Duration::from_secs(5),
+        "the successor has not waited for the TTL"
+    );
     cluster.down()
 }
 

@@ -16,10 +16,12 @@ use tokio::time::Instant;
 
 use super::error::ClaimError;
 use super::leases::{ClaimKey, Leases, NO_SESSION, Renewer};
-use super::lines::{LINE_MAX, Lines, Origin};
+use super::lines::{Entry, LINE_MAX, Lines, Origin};
+use super::numbers::Numbers;
 use super::options::ClaimOptions;
 use super::polls::{Outcome, Polls, may_vote, memory_for};
 use super::ticket::{Name, Terms, Ticket};
+use super::wait::{ClaimWait, WaitCode};
 use super::wire::{ClaimReply, Run, VERDICTS_BYTES_MAX, Verdict};
 
 #[derive(Debug)]
@@ -27,9 +29,10 @@ pub(super) struct Arbiter {
     node: NodeId,
     started: Instant,
     now: Instant,
-    unix_us: u64,
-    /// The greatest ticket number or fencing number that this node knows.
-    last_number: u64,
+    unix: Duration,
+    pub(super) numbers: Numbers,
+    /// Whether a known node is down, and has not left.
+    pub(super) misses_node: bool,
     lines: Lines,
     claims: BTreeMap<ClaimKey, LocalClaim>,
     leases: Leases,
@@ -43,6 +46,9 @@ pub(super) struct Arbiter {
     reviews: BTreeSet<(Instant, Name)>,
     /// When the TTLs of the lost claims end.
     withdrawals: BTreeSet<(Instant, ClaimKey)>,
+    /// The names whose first local claimants may wait for something other than a holder.
+    unexplained: BTreeSet<Name>,
+    next_explanation: Instant,
     pub(super) effects: Vec<Effect>,
 }
 
@@ -54,6 +60,8 @@ struct LocalClaim {
     renewer: Renewer,
     /// The number of its last poll, or 0.
     poll: u64,
+    /// Whether its last poll has found a rival on a node that this one cannot ask.
+    has_unreachable_rival: bool,
     /// Set once its holder has been told that the claim is lost.
     withdraw_at: Option<Instant>,
 }
@@ -62,6 +70,8 @@ struct LocalClaim {
 pub(super) enum Effect {
     /// The claimant holds the claim, and its ticket has new terms.
     Grant(ClaimKey, Name, Terms),
+    /// The ticket of a standby has a new reason for its wait.
+    Explain(ClaimKey, Name, Terms),
     /// The claimant does not get the claim, or has lost it.
     End(ClaimKey, ClaimError),
     /// The ticket leaves its line.
@@ -69,13 +79,14 @@ pub(super) enum Effect {
 }
 
 impl Arbiter {
-    pub(super) fn new(node: NodeId, now: Instant) -> Self {
+    pub(super) fn new(node: NodeId, now: Instant, stored_bound: Option<u64>) -> Self {
         Self {
+            numbers: Numbers::new(&node, stored_bound),
             node,
             started: now,
             now,
-            unix_us: 0,
-            last_number: 0,
+            unix: Duration::ZERO,
+            misses_node: false,
             lines: Lines::default(),
             claims: BTreeMap::new(),
             leases: Leases::default(),
@@ -85,6 +96,8 @@ impl Arbiter {
             answered_at: BTreeMap::new(),
             reviews: BTreeSet::new(),
             withdrawals: BTreeSet::new(),
+            unexplained: BTreeSet::new(),
+            next_explanation: now + EXPLANATION_DELAY,
             effects: Vec::new(),
         }
     }
@@ -92,7 +105,8 @@ impl Arbiter {
     /// Sets the time, and ends the claims whose TTL or quorum has run out.
     pub(super) fn advance(&mut self, now: Instant, unix: Duration) {
         self.now = now;
-        self.unix_us = unix.as_micros() as u64;
+        self.unix = unix;
+        self.numbers.set_clock(unix);
         while let Some(key) = self.leases.first_expired(now) {
             self.revoke(key, ClaimError::Expired);
         }
@@ -110,6 +124,7 @@ impl Arbiter {
     /// Returns when there is more to do, unless something else happens before.
     pub(super) fn next_deadline(&self, may_review: bool) -> Option<Instant> {
         let largest_quorum = self.with_quorum.last().map(|(min, _)| *min);
+        let has_standbys = !self.unexplained.is_empty() || !may_review && !self.reviews.is_empty();
         let deadlines = [
             self.leases.next_deadline(),
             self.polls.next_retry(),
@@ -120,6 +135,7 @@ impl Arbiter {
             self.withdrawals.first().map(|(at, _)| *at),
             largest_quorum.and_then(|min| self.polls.quorum_end(min)),
             largest_quorum.map(|_| self.next_heartbeat),
+            has_standbys.then_some(self.next_explanation),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -145,10 +161,11 @@ impl Arbiter {
         }
         let (session, id) = key;
         let terms = Terms {
-            number: self.next_number(),
+            number: self.numbers.next_ticket(),
             fence: None,
             ttl_ms: options.ttl.get().as_millis() as u32,
             min_nodes: options.min_nodes.get(),
+            wait: None,
         };
         let renewer = if options.needs_renewal {
             Renewer::Session(session)
@@ -161,6 +178,7 @@ impl Arbiter {
             waits: options.waits,
             renewer,
             poll: 0,
+            has_unreachable_rival: false,
             withdraw_at: None,
         };
         self.claims.insert(key, claim);
@@ -214,6 +232,29 @@ impl Arbiter {
         self.polls.end(claim.poll);
     }
 
+    /// Drops the orphans of a name, and revokes the claim with this fencing number. Returns whether it has found any.
+    pub(super) fn force_release(&mut self, name: &Name, fence: Option<u64>) -> bool {
+        let has_orphans = self.lines.of(name).iter().any(Entry::is_orphan);
+        self.lines.remove(name, Entry::is_orphan);
+        self.review_soon([name.clone()]);
+        let first = self.lines.first_local(name);
+        let holder = first.filter(|(_, ticket)| fence.is_some() && ticket.terms.fence == fence);
+        let Some(key) = holder.map(|(session, ticket)| (session, ticket.id)) else {
+            return has_orphans;
+        };
+        self.revoke(key, ClaimError::Forced);
+        if let Some(at) = self
+            .claims
+            .get_mut(&key)
+            .and_then(|claim| claim.withdraw_at.as_mut())
+        {
+            self.withdrawals.remove(&(*at, key));
+            *at = (*at).min(self.now + FORCED_STOP_MAX);
+            self.withdrawals.insert((*at, key));
+        }
+        true
+    }
+
     /// Revokes the claims of one session, or of all, for which `reason` returns an error.
     pub(super) fn revoke_all(
         &mut self,
@@ -237,6 +278,32 @@ impl Arbiter {
             .keys()
             .next()
             .is_some_and(|(session, _)| *session != NO_SESSION)
+    }
+
+    /// Allows fencing numbers up to this bound, for which standbys may have waited.
+    pub(super) fn set_stored_bound(&mut self, bound: u64) {
+        self.numbers.stored_bound = bound;
+        self.review_soon(self.unexplained.clone());
+    }
+
+    pub(super) fn count_held_by_sessions(&self) -> usize {
+        let of_sessions = self
+            .claims
+            .iter()
+            .filter(|((session, _), _)| *session != NO_SESSION);
+        of_sessions
+            .filter(|(_, claim)| claim.terms.fence.is_some() && claim.withdraw_at.is_none())
+            .count()
+    }
+
+    pub(super) fn wait_of(&self, key: ClaimKey) -> Option<ClaimWait> {
+        self.claims.get(&key)?.terms.wait
+    }
+
+    /// Returns the names without a holder whose first standbys, on any node, have said why they wait.
+    pub(super) fn waits(&self) -> impl Iterator<Item = (&Name, ClaimWait)> {
+        let firsts = self.lines.firsts();
+        firsts.filter_map(|(name, ticket)| Some((name, ticket.terms.wait?)))
     }
 
     /// Adds a live peer. The caller adds all its tickets before the next review or answer.
@@ -277,7 +344,8 @@ impl Arbiter {
             && (self.lines.of(&name).len() < 4 * LINE_MAX
                 || self.lines.find(&name, &ticket.node, ticket.id).is_some())
         {
-            self.learn_number(ticket.terms.fence.unwrap_or(ticket.terms.number));
+            self.numbers
+                .learn(ticket.terms.fence.unwrap_or(ticket.terms.number));
             self.lines.insert(&name, ticket, Origin::Peer(incarnation));
             self.review_soon([name]);
         }
@@ -303,7 +371,7 @@ impl Arbiter {
             is_first || bytes <= VERDICTS_BYTES_MAX
         });
         ClaimReply {
-            last_number: self.last_number,
+            last_number: self.numbers.last(),
             uptime_ms: (self.now - self.started).as_millis() as u64,
             verdicts: verdicts.collect(),
             writes: Vec::new(),
@@ -330,7 +398,7 @@ impl Arbiter {
     pub(super) fn receive(&mut self, node: &NodeId, reply: Option<ClaimReply>) {
         let names = match reply {
             Some(reply) => {
-                self.learn_number(reply.last_number);
+                self.numbers.learn(reply.last_number);
                 self.polls.record_reply(node, reply, &self.lines)
             }
             None => self.polls.record_loss(node, self.now),
@@ -361,6 +429,80 @@ impl Arbiter {
         }
     }
 
+    /// Once a second, updates the reasons for which the first standbys of this node wait.
+    pub(super) fn explain_due(&mut self, may_review: bool) {
+        if self.now < self.next_explanation {
+            return;
+        }
+        self.next_explanation = self.now + EXPLANATION_DELAY;
+        if !may_review {
+            let unreviewed = self.reviews.iter().map(|(_, name)| name.clone());
+            self.unexplained.extend(unreviewed);
+        }
+        for name in std::mem::take(&mut self.unexplained) {
+            let first = self.lines.first_local(&name);
+            let Some((session, ticket)) = first.filter(|(_, ticket)| ticket.terms.fence.is_none())
+            else {
+                continue;
+            };
+            let key = (session, ticket.id);
+            let mut ticket = ticket.clone();
+            let is_holder =
+                |entry: &Entry| entry.ticket.terms.fence.is_some() && !entry.is_orphan();
+            let is_held = self.lines.of(&name).iter().any(is_holder);
+            let wait = (!is_held)
+                .then(|| self.find_wait(key, may_review))
+                .flatten();
+            self.unexplained.extend((!is_held).then(|| name.clone()));
+            let is_known = match (wait, ticket.terms.wait) {
+                (Some(new), Some(old)) => new.is_like(&old),
+                (new, old) => new == old,
+            };
+            if !is_known {
+                ticket.terms.wait = wait;
+                self.effects
+                    .push(Effect::Explain(key, name.clone(), ticket.terms));
+                self.set_terms(key, &name, ticket);
+                // A question makes the peers follow tickets, so that a checkup of any node shows the wait.
+                self.polls.ask_all();
+            }
+        }
+    }
+
+    fn find_wait(&self, key: ClaimKey, may_review: bool) -> Option<ClaimWait> {
+        let claim = &self.claims[&key];
+        let min = claim.terms.min_nodes;
+        let mut uptimes: Vec<_> = self.polls.uptimes(self.now).collect();
+        uptimes.push(self.now - self.started);
+        uptimes.sort_unstable();
+        let last_needed = uptimes.iter().nth_back(min - 1).filter(|_| min > 1);
+        let until_vote =
+            last_needed.and_then(|uptime| memory_for(&claim.terms).checked_sub(*uptime));
+        let orphan_end = self
+            .lines
+            .of(&claim.name)
+            .iter()
+            .filter_map(Entry::orphan_end)
+            .max();
+        let (code, time_left) = if !may_review {
+            (WaitCode::Starting, None)
+        } else if let Some(end) = orphan_end {
+            (WaitCode::HolderDown, Some(end - self.now))
+        } else if self.polls.voters() + 1 < min {
+            (WaitCode::TooFewNodes, None)
+        } else if until_vote.is_some() {
+            (WaitCode::NewNodes, until_vote)
+        } else if self.polls.has_silent_peer(self.now, EXPLANATION_DELAY) {
+            (WaitCode::SilentNode, None)
+        } else if claim.has_unreachable_rival {
+            (WaitCode::UnreachableRival, None)
+        } else {
+            return None;
+        };
+        let until_ms = time_left.map(|time| (self.unix + time).as_millis() as u64);
+        Some(ClaimWait { code, until_ms })
+    }
+
     /// Decides about the first claimant of this node. The others wait behind it.
     fn review(&mut self, name: Name) {
         let now = self.now;
@@ -376,7 +518,10 @@ impl Arbiter {
         let step = match (ticket.terms.fence, self.claims[&key].withdraw_at) {
             (_, Some(_)) => return,
             (Some(_), None) => self.review_holder(key, &name, &ticket),
-            (None, None) => self.review_standby(key, &name, &ticket),
+            (None, None) => {
+                self.unexplained.insert(name.clone());
+                self.review_standby(key, &name, &ticket)
+            }
         };
         if !matches!(step, Step::AwaitPoll) {
             self.polls.end(self.claims[&key].poll);
@@ -389,7 +534,7 @@ impl Arbiter {
                 self.reviews
                     .insert((now + pause - Duration::from_nanos(passed as u64), name));
             }
-            Step::Grant => self.grant(key, name, ticket),
+            Step::Grant(fence) => self.grant(key, name, ticket, fence),
             Step::Revoke(reason) => self.revoke(key, reason),
         }
     }
@@ -419,7 +564,11 @@ impl Arbiter {
             Some(Outcome::Agreed { votes }) if min > 1 && votes + own_vote < min => {
                 unless_waiting(Step::Retry(HEARTBEAT), ClaimError::TooFewNodes { min })
             }
-            Some(Outcome::Agreed { .. }) if blocker.is_none() => Step::Grant,
+            Some(Outcome::Agreed { .. }) if blocker.is_none() => {
+                let misses_node = self.misses_node || self.polls.skips_peer();
+                let fence = self.numbers.next_fence(misses_node);
+                fence.map_or(Step::AwaitPoll, Step::Grant)
+            }
             Some(Outcome::Behind(..)) if blocker.is_some() => {
                 Step::Revoke(ClaimError::Taken(blocker))
             }
@@ -464,10 +613,12 @@ impl Arbiter {
         if !self.polls.is_open(claim.poll) {
             claim.poll = self.polls.begin(name, ticket, self.now);
         }
-        self.polls.outcome(claim.poll, self.now)
+        let outcome = self.polls.outcome(claim.poll, self.now)?;
+        claim.has_unreachable_rival = outcome == Outcome::UnreachableRival;
+        Some(outcome)
     }
 
-    fn grant(&mut self, key: ClaimKey, name: Name, mut ticket: Ticket) {
+    fn grant(&mut self, key: ClaimKey, name: Name, mut ticket: Ticket, fence: u64) {
         debug_assert!(
             self.lines
                 .of(&name)
@@ -475,15 +626,21 @@ impl Arbiter {
                 .all(|other| other.ticket.terms.fence.is_none()),
             "a claim is granted only if no holder is known"
         );
-        ticket.terms.fence = Some(self.next_number());
+        ticket.terms.fence = Some(fence);
+        ticket.terms.wait = None;
         let terms = ticket.terms;
-        self.claims
-            .entry(key)
-            .and_modify(|claim| claim.terms = terms);
         self.with_quorum
             .extend(terms.needs_quorum().then_some((terms.min_nodes, key)));
-        self.lines.insert(&name, ticket, Origin::Local(key.0));
+        self.unexplained.remove(&name);
+        self.set_terms(key, &name, ticket);
         self.effects.push(Effect::Grant(key, name, terms));
+    }
+
+    fn set_terms(&mut self, key: ClaimKey, name: &Name, ticket: Ticket) {
+        self.claims
+            .entry(key)
+            .and_modify(|claim| claim.terms = ticket.terms);
+        self.lines.insert(name, ticket, Origin::Local(key.0));
     }
 
     fn restart_polls(&mut self) {
@@ -497,26 +654,15 @@ impl Arbiter {
             .filter(|name| self.lines.first_local(name).is_some());
         self.reviews.extend(awaited.map(|name| (self.now, name)));
     }
-
-    /// Numbers follow the wall clock, so that they usually grow across partitions and restarts too.
-    fn next_number(&mut self) -> u64 {
-        self.last_number = (self.last_number + 1).max(self.unix_us.min(CLOCK_NUMBER_MAX));
-        self.last_number
-    }
-
-    fn learn_number(&mut self, number: u64) {
-        if number < NUMBER_MAX {
-            self.last_number = self.last_number.max(number);
-        }
-    }
 }
 
 /// The next step for a claim.
 enum Step {
     AwaitLine,
+    /// Keeps the poll, until it has an outcome and the fencing number is below the stored bound.
     AwaitPoll,
     Retry(Duration),
-    Grant,
+    Grant(u64),
     Revoke(ClaimError),
 }
 
@@ -524,7 +670,7 @@ enum Step {
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// The pause before a poll is repeated because a peer's ticket has not arrived. A short-lived ticket may never show.
 const CHANGE_WAIT: Duration = Duration::from_millis(20);
-/// JavaScript represents the integers below this one exactly.
-const NUMBER_MAX: u64 = 1 << 53;
-/// A clock that is far ahead must not exhaust the numbers.
-const CLOCK_NUMBER_MAX: u64 = NUMBER_MAX / 4 * 3;
+/// Shorter waits are normal, and not worth a change of the ticket.
+const EXPLANATION_DELAY: Duration = Duration::from_secs(1);
+/// How long a holder may take to stop after a forced release. It equals the default TTL.
+const FORCED_STOP_MAX: Duration = Duration::from_secs(5);

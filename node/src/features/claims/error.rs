@@ -23,6 +23,9 @@ pub enum ClaimError {
         /// The required number.
         min: usize,
     },
+    /// An operator has released the claim.
+    #[error("an operator has released the claim")]
+    Forced,
     /// The node is about to leave.
     #[error("the node is draining; claim the topic on another node")]
     Draining,
@@ -48,6 +51,7 @@ impl ClaimError {
             Self::Superseded(_) => "superseded",
             Self::Expired => "expired",
             Self::TooFewNodes { .. } => "too_few_nodes",
+            Self::Forced => "forced",
             Self::Draining => "draining",
             Self::Denied(_) => "denied",
             Self::Invalid(_) => "invalid",

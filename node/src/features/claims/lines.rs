@@ -40,6 +40,13 @@ impl Entry {
         matches!(self.origin, Origin::Orphan(..))
     }
 
+    pub(super) fn orphan_end(&self) -> Option<Instant> {
+        match self.origin {
+            Origin::Orphan(_, end) => Some(end),
+            _ => None,
+        }
+    }
+
     fn run(&self) -> Option<(&NodeId, Incarnation)> {
         match self.origin {
             Origin::Local(_) => None,
@@ -69,6 +76,13 @@ impl Lines {
         self.of(name).iter().find_map(|entry| match entry.origin {
             Origin::Local(session) => Some((session, &entry.ticket)),
             _ => None,
+        })
+    }
+
+    /// Returns the first ticket of each line, apart from orphans.
+    pub(super) fn firsts(&self) -> impl Iterator<Item = (&Name, &Ticket)> {
+        self.0.iter().filter_map(|(name, line)| {
+            Some((name, &line.iter().find(|entry| !entry.is_orphan())?.ticket))
         })
     }
 

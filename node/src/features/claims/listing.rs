@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use tidings_membership::{Pattern, Scope, Topic, View};
 
 use super::ticket::{Claimant, LINE_PREFIX, Name, Ticket};
+use super::wait::ClaimWait;
 
 /// A claimed topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,14 +13,16 @@ use super::ticket::{Claimant, LINE_PREFIX, Name, Ticket};
 pub struct ClaimInfo {
     /// The topic.
     pub topic: Topic,
-    /// Its holder. There is none while the first standby waits for a quorum, or for the TTL of a holder
-    /// whose node is down.
+    /// Its holder, unless all claimants wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<Claimant>,
     /// The first 16 standbys, in the order in which they follow.
     pub standbys: Vec<Claimant>,
     /// The number of all standbys.
     pub standby_count: usize,
+    /// Why the standbys wait although there is no holder. It appears after about a second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait: Option<ClaimWait>,
 }
 
 /// A page of claims, sorted by topic.
@@ -72,7 +75,12 @@ pub(crate) fn list(
     page
 }
 
-fn describe(view: &View, scope: &Scope, line: &Pattern, topic: Topic) -> Option<ClaimInfo> {
+pub(super) fn describe(
+    view: &View,
+    scope: &Scope,
+    line: &Pattern,
+    topic: Topic,
+) -> Option<ClaimInfo> {
     let members = view.members(scope, line).into_iter();
     let mut tickets: Vec<_> = members
         .filter_map(|one| Ticket::read(one.member, one.node, one.agent, &one.metadata))
@@ -82,6 +90,7 @@ fn describe(view: &View, scope: &Scope, line: &Pattern, topic: Topic) -> Option<
     Some(ClaimInfo {
         topic,
         holder: Some(tickets.first()?.claimant()).filter(|first| first.fence.is_some()),
+        wait: tickets.first()?.terms.wait,
         standby_count: standbys.clone().count(),
         standbys: standbys.take(STANDBYS_MAX).map(Ticket::claimant).collect(),
     })

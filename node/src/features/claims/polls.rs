@@ -34,6 +34,8 @@ struct Peer {
     question: Option<(Instant, Vec<u64>)>,
     /// When the last question that it has answered was sent.
     confirmed_at: Option<Instant>,
+    /// For how long it had run at its last answer.
+    uptime: Duration,
     /// Whether it gets a question even without polls.
     is_due: bool,
     /// Since when it has had no link, and when to try again.
@@ -73,6 +75,7 @@ impl Polls {
             answered: 0,
             question: None,
             confirmed_at: None,
+            uptime: Duration::ZERO,
             is_due,
             unlinked: None,
             is_skipped: false,
@@ -95,6 +98,25 @@ impl Polls {
     /// Returns the number of peers that a poll waits for.
     pub(super) fn voters(&self) -> usize {
         self.peers.values().filter(|peer| !peer.is_skipped).count()
+    }
+
+    pub(super) fn skips_peer(&self) -> bool {
+        self.peers.values().any(|peer| peer.is_skipped)
+    }
+
+    /// Returns for how long each voter has run, if it has answered.
+    pub(super) fn uptimes(&self, now: Instant) -> impl Iterator<Item = Duration> {
+        let voters = self.peers.values().filter(|peer| !peer.is_skipped);
+        voters.filter_map(move |peer| Some(peer.uptime + (now - peer.confirmed_at?)))
+    }
+
+    /// Whether a peer has owed an answer for this long.
+    pub(super) fn has_silent_peer(&self, now: Instant, time: Duration) -> bool {
+        self.peers.values().any(|peer| {
+            let asked_at = peer.question.as_ref().map(|(at, _)| *at);
+            let since = peer.unlinked.map(|(since, _)| since).or(asked_at);
+            !peer.is_skipped && since.is_some_and(|since| now >= since + time)
+        })
     }
 
     /// Begins a poll, and returns its number.
@@ -211,11 +233,12 @@ impl Polls {
         numbers.truncate(reply.verdicts.len());
         peer.answered = numbers.last().copied().unwrap_or(peer.answered);
         peer.confirmed_at = Some(sent_at);
+        let uptime = Duration::from_millis(reply.uptime_ms);
+        peer.uptime = uptime;
         peer.unlinked = None;
         if std::mem::take(&mut peer.is_skipped) {
             return self.end_all().collect();
         }
-        let uptime = Duration::from_millis(reply.uptime_ms);
         let verdicts = numbers.into_iter().zip(reply.verdicts);
         verdicts
             .filter_map(|(number, verdict)| self.count(number, node, uptime, verdict, lines))

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_identity::NodeId;
-use tidings_membership::{AgentName, MemberId, Membership, MembershipQuota, Pattern, Profile};
+use tidings_membership::{
+    AgentName, MemberId, Membership, MembershipQuota, Pattern, Profile, Scope, Topic,
+};
 use tidings_transport::Answering;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, sleep};
@@ -17,7 +19,8 @@ use super::error::ClaimError;
 pub(crate) use super::leases::{ClaimKey, NO_SESSION};
 use super::options::ClaimOptions;
 use super::ticket::{Name, Terms};
-use super::wire::{ClaimQuery, Run};
+use super::wait::ClaimWait;
+use super::wire::{ClaimQuery, ReleaseQuery, ReleaseReply, Run};
 use crate::core::clock::Clock;
 use crate::core::routing::inbox_locations::is_inbox;
 
@@ -36,12 +39,14 @@ pub(crate) struct Claims {
     pub(crate) is_used_for_streams: SetOnce<()>,
     /// Wakes the task.
     pub(super) changed: Notify,
+    /// The bound on fencing numbers that the data directory should have.
+    pub(crate) wanted_bound: watch::Sender<u64>,
 }
 
 pub(super) struct State {
     pub(super) arbiter: Arbiter,
     listeners: BTreeMap<ClaimKey, Listener>,
-    /// Each ticket has at most three chores, so the limit on memberships bounds this queue.
+    /// Each ticket has only a few chores, so the limit on memberships bounds this queue.
     pub(super) chores: VecDeque<Chore>,
     /// The questions of peers whose changes have not arrived. Each link allows only a few open questions.
     pub(super) questions: Vec<Question>,
@@ -78,12 +83,20 @@ pub(crate) struct Entered {
 }
 
 impl Claims {
-    pub(crate) fn new(node: NodeId, membership: Membership, clock: Clock) -> Self {
+    /// `stored_bound` is none if the node has no data directory.
+    pub(crate) fn new(
+        node: NodeId,
+        membership: Membership,
+        clock: Clock,
+        stored_bound: Option<u64>,
+    ) -> Self {
+        let arbiter = Arbiter::new(node, Instant::now(), stored_bound);
         Self {
+            wanted_bound: watch::Sender::new(arbiter.numbers.wanted_bound),
             membership,
             clock,
             state: Mutex::new(State {
-                arbiter: Arbiter::new(node, Instant::now()),
+                arbiter,
                 listeners: BTreeMap::new(),
                 chores: VecDeque::new(),
                 questions: Vec::new(),
@@ -168,6 +181,41 @@ impl Claims {
         self.change(|state| state.arbiter.revoke_all(Some(session), reason));
     }
 
+    pub(crate) fn force_release(
+        &self,
+        ReleaseQuery { name, fence }: &ReleaseQuery,
+    ) -> ReleaseReply {
+        let was_blocked = self.change(|state| state.arbiter.force_release(name, *fence));
+        ReleaseReply { was_blocked }
+    }
+
+    pub(crate) fn set_stored_bound(&self, bound: u64) {
+        self.change(|state| state.arbiter.set_stored_bound(bound));
+    }
+
+    /// Grants no more claims. Returns the greatest known number, unless this run has seen no claims.
+    pub(crate) fn close_numbers(&self) -> Option<u64> {
+        let numbers = &mut self.state.lock().arbiter.numbers;
+        numbers.stored_bound = 0;
+        self.is_used.initialized().then(|| numbers.last())
+    }
+
+    pub(crate) fn count_held_by_sessions(&self) -> usize {
+        self.step(|state| state.arbiter.count_held_by_sessions())
+    }
+
+    pub(crate) fn wait_of(&self, key: ClaimKey) -> Option<ClaimWait> {
+        self.state.lock().arbiter.wait_of(key)
+    }
+
+    pub(crate) fn waits(&self, limit: usize) -> Vec<(Scope, Topic, ClaimWait)> {
+        let state = self.state.lock();
+        let waits = state.arbiter.waits().take(limit);
+        waits
+            .map(|(name, wait)| (name.scope.clone(), name.topic.clone(), wait))
+            .collect()
+    }
+
     /// Revokes all claims, and refuses new ones.
     pub(crate) fn close(&self, reason: ClaimError) {
         self.change(|state| {
@@ -217,9 +265,12 @@ impl Claims {
         let mut state = self.state.lock();
         state.arbiter.advance(Instant::now(), self.clock.unix());
         let result = step(&mut state);
+        let bound = state.arbiter.numbers.wanted_bound;
+        self.wanted_bound
+            .send_if_modified(|wanted| std::mem::replace(wanted, bound) != bound);
         for effect in std::mem::take(&mut state.arbiter.effects) {
             match effect {
-                Effect::Grant(key, name, terms) => {
+                Effect::Grant(key, name, terms) | Effect::Explain(key, name, terms) => {
                     if let Some(listener) = state.listeners.get(&key) {
                         listener
                             .status
@@ -251,7 +302,7 @@ impl Claims {
     }
 
     fn update_ticket(&self, key: ClaimKey, name: &Name, terms: Terms) {
-        // The few bytes of the fencing number count only towards the node's limit.
+        // The few bytes of the fencing number or the wait count only towards the node's limit.
         let share = &mut self.membership.share();
         if let Some(line) = name.line()
             && let Err(error) = self.membership.update_within(
@@ -261,6 +312,7 @@ impl Claims {
                 &[key.1],
                 &terms.metadata(),
             )
+            && terms.fence.is_some()
         {
             self.revoke(key, ClaimError::Full(error.to_string()));
         }

@@ -62,6 +62,8 @@ impl ClaimTask {
             if has_joined {
                 self.claims.step(|state| state.arbiter.review_due(PORTION));
             }
+            self.claims
+                .step(|state| state.arbiter.explain_due(has_joined));
             self.do_chores();
             let deadline = self.ask(has_joined);
             let now = Instant::now();
@@ -86,6 +88,7 @@ impl ClaimTask {
             .into_iter()
             .map(|run| Event::NodeUp { run });
         self.follow(peers.collect()).await;
+        self.follow_nodes();
         for events in Joins::new(&view, tickets) {
             self.follow(events).await;
             yield_now().await;
@@ -94,6 +97,11 @@ impl ClaimTask {
     }
 
     async fn follow(&mut self, events: Vec<Event>) {
+        let is_about_node =
+            |event: &Event| matches!(event, Event::NodeUp { .. } | Event::NodeDown { .. });
+        if events.iter().any(is_about_node) {
+            self.follow_nodes();
+        }
         // The members of a node leave before it goes down, and that must not count as releases.
         for event in &events {
             if let Event::NodeDown { run, left } = event {
@@ -115,6 +123,16 @@ impl ClaimTask {
                 yield_now().await;
             }
         }
+    }
+
+    fn follow_nodes(&self) {
+        let nodes = self.claims.membership.view().nodes();
+        let staying = nodes.iter().filter(|node| !node.left);
+        let names = staying.clone().map(|node| &node.run.node).collect();
+        self.claims.step(|state| {
+            state.arbiter.misses_node = staying.clone().any(|node| !node.live);
+            state.arbiter.numbers.choose_slot(&self.node, &names);
+        });
     }
 
     fn apply(&self, event: Event) {

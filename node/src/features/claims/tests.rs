@@ -57,7 +57,7 @@ impl Host {
             ([127, 0, 0, 1], 1).into(),
         );
         Self {
-            arbiter: Arbiter::new(run.node.clone(), now),
+            arbiter: Arbiter::new(run.node.clone(), now, None),
             run,
             ticket: None,
         }
@@ -183,7 +183,9 @@ impl World {
                     self.broadcast(index, || Packet::Ticket(ticket.clone()));
                     self.hosts[index].ticket = Some((ticket, true));
                 }
-                Effect::End(..) => self.hosts[index].ticket = Some((ticket, false)),
+                Effect::End(..) | Effect::Explain(..) => {
+                    self.hosts[index].ticket = Some((ticket, false))
+                }
                 Effect::Withdraw(_, id) => self.broadcast(index, || Packet::Withdrawal(id)),
             }
         }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic};
 
+use super::wait::ClaimWait;
+
 /// A claimed topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Name {
@@ -35,6 +37,8 @@ pub(super) struct Terms {
     pub(super) fence: Option<u64>,
     pub(super) ttl_ms: u32,
     pub(super) min_nodes: usize,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) wait: Option<ClaimWait>,
 }
 
 /// The holder of a claim, or a standby.
@@ -133,8 +137,8 @@ impl Terms {
     }
 
     pub(super) fn metadata(&self) -> Metadata {
-        let json = serde_json::to_string(self).expect("numbers always serialise");
-        Metadata::parse(&json).expect("four numbers are valid metadata")
+        let json = serde_json::to_string(self).expect("terms always serialise");
+        Metadata::parse(&json).expect("terms are valid metadata")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The question with which a node polls a peer about its tickets.
+//! The questions with which a node polls a peer about its tickets, and passes on a forced release.
 
 use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId};
@@ -39,6 +39,28 @@ pub(super) enum Verdict {
     Behind(MemberId),
     /// No ticket of the peer goes first. These other nodes have tickets too, and must speak for themselves.
     Clear(Vec<Run>),
+}
+
+/// An operator releases a claim.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReleaseQuery {
+    pub(super) name: Name,
+    /// Names the holder, because the question may arrive after its successor has begun.
+    pub(super) fence: Option<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReleaseReply {
+    /// Whether the peer had that holder, or an orphan.
+    pub(super) was_blocked: bool,
+}
+
+impl Body for ReleaseQuery {
+    const KIND: u8 = 17;
+}
+
+impl Body for ReleaseReply {
+    const KIND: u8 = 15;
 }
 
 impl Body for ClaimQuery {

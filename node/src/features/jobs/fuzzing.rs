@@ -77,6 +77,7 @@ pub fn job_frame(frame: &[u8]) {
             awaits_links: false,
             peer_count: Some(0),
             is_in_minority: false,
+            yielding: Default::default(),
             misses_node: false,
             guard: Default::default(),
         };

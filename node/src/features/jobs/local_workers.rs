@@ -7,6 +7,9 @@
 //! A job that may have crashed its workers runs *alone*: it is withheld until its worker has no other
 //! attempt and its session runs no other such job. The worker declines all offers until that job has
 //! ended, so that they go to other workers.
+//!
+//! A serial attempt that is stopped still counts as running until its worker lets go of it, or its
+//! stop timeout has passed. So the next job of its key does not start beside a handler that is still busy.
 
 mod attempt;
 mod outcomes;
@@ -24,7 +27,7 @@ use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
 use self::attempt::Attempt;
-pub(super) use self::attempt::Ticket;
+pub(super) use self::attempt::{STOP_TIMEOUT, Ticket};
 use self::outcomes::Outcomes;
 use self::outputs::Outputs;
 use self::slots::Worker;
@@ -42,7 +45,7 @@ pub(super) struct LocalWorkers {
     workers: BTreeMap<WorkerNumber, Worker>,
     /// The attempts that take a slot. One that was stopped does so until its worker lets go of it.
     attempts: BTreeMap<Ticket, Attempt>,
-    /// The attempts that have not been stopped.
+    /// The attempts whose end has not been reported.
     by_job: BTreeMap<JobId, Ticket>,
     /// By session, the attempt that runs alone. It may outlive its worker.
     running_alone: BTreeMap<u64, Ticket>,
@@ -61,6 +64,7 @@ pub(super) struct Taken {
     pub(super) attempt: u32,
     pub(super) message: Message,
     pub(super) stop: Arc<SetOnce<StopReason>>,
+    pub(super) is_serial: bool,
 }
 
 impl LocalWorkers {
@@ -68,9 +72,14 @@ impl LocalWorkers {
         self.workers.len()
     }
 
-    /// Returns the number of attempts whose outcome still counts.
+    /// Returns the number of attempts that schedulers take for running.
     pub(super) fn running(&self) -> usize {
         self.by_job.len()
+    }
+
+    pub(super) fn running_serial(&self) -> usize {
+        let running = self.by_job.values().map(|ticket| &self.attempts[ticket]);
+        running.filter(|attempt| attempt.is_serial).count()
     }
 
     /// Returns the session and the profile of each worker, oldest first.
@@ -144,6 +153,23 @@ impl LocalWorkers {
         }
     }
 
+    /// Tells the workers of serial jobs to give them back.
+    pub(super) fn stop_serial(&mut self, now: Instant) {
+        for ticket in select(&self.attempts, |attempt| attempt.is_serial) {
+            self.begin_release(ticket, now);
+        }
+    }
+
+    pub(super) fn begin_release(&mut self, ticket: Ticket, now: Instant) {
+        self.stop(ticket, StopReason::Ended, Outcome::Released, now);
+    }
+
+    pub(super) fn set_stop_timeout(&mut self, ticket: Ticket, timeout: Duration) {
+        if let Some(attempt) = self.attempts.get_mut(&ticket) {
+            attempt.stop_timeout = timeout;
+        }
+    }
+
     /// Ends the workers and the attempts of one session, or of all if the node is leaving.
     pub(super) fn end_session(&mut self, session: Option<u64>, now: Instant) {
         let has_ended = |other| session.is_none_or(|session| session == other);
@@ -153,6 +179,7 @@ impl LocalWorkers {
         let outcome = session.map_or(Outcome::Released, |_| Outcome::Abandoned);
         for ticket in select(&self.attempts, |attempt| has_ended(attempt.session)) {
             self.stop(ticket, StopReason::Ended, outcome.clone(), now);
+            self.end_stop(ticket, now);
             self.attempts.remove(&ticket);
         }
         self.running_alone.retain(|session, _| !has_ended(*session));
@@ -184,6 +211,7 @@ impl LocalWorkers {
                 continue;
             }
             attempt.last_sign = now;
+            attempt.is_taken = true;
             if std::mem::take(&mut attempt.is_withheld) {
                 self.running_alone.insert(attempt.session, ticket);
             }
@@ -193,6 +221,7 @@ impl LocalWorkers {
                 attempt: attempt.schedulers.last().map_or(1, |(_, number)| *number),
                 message,
                 stop: Arc::clone(&attempt.stop),
+                is_serial: attempt.is_serial,
             };
             self.outputs.begin(taken.id, taken.attempt);
             self.invite(number);
@@ -223,6 +252,7 @@ impl LocalWorkers {
         outcome: Outcome,
         now: Instant,
     ) -> Result<(), StopReason> {
+        self.end_stop(ticket, now);
         let attempt = self.attempts.remove(&ticket).ok_or(StopReason::Ended)?;
         let stopped = attempt.stop.get().copied();
         if stopped.is_none() {
@@ -251,6 +281,19 @@ impl LocalWorkers {
             let _ = self.finish(ticket, outcome, now);
         } else if let Some(attempt) = self.attempts.get_mut(&ticket)
             && attempt.stop.set(reason).is_ok()
+        {
+            self.outputs.end(attempt.id, &outcome);
+            attempt.stopping = Some((now, outcome));
+            if attempt.is_stop_overdue(now) {
+                self.end_stop(ticket, now);
+            }
+        }
+    }
+
+    /// Reports the outcome of a stopped attempt, unless that has happened already.
+    fn end_stop(&mut self, ticket: Ticket, now: Instant) {
+        if let Some(attempt) = self.attempts.get_mut(&ticket)
+            && let Some((_, outcome)) = attempt.stopping.take()
         {
             let (id, schedulers) = (attempt.id, std::mem::take(&mut attempt.schedulers));
             self.report(id, schedulers, outcome, now);
@@ -286,6 +329,9 @@ impl LocalWorkers {
         for ticket in select(&self.attempts, |attempt| attempt.is_late(now)) {
             let error = StopReason::Deadline.to_string();
             self.stop(ticket, StopReason::Deadline, Outcome::Failed(error), now);
+        }
+        for ticket in select(&self.attempts, |attempt| attempt.is_stop_overdue(now)) {
+            self.end_stop(ticket, now);
         }
         for attempt in self.attempts.values_mut() {
             if std::mem::take(&mut attempt.has_unsent_progress) {
@@ -397,6 +443,10 @@ impl LocalWorkers {
             progress: None,
             has_unsent_progress: false,
             is_withheld: is_alone,
+            is_taken: false,
+            is_serial: offer.spec.line().is_some(),
+            stop_timeout: STOP_TIMEOUT,
+            stopping: None,
         };
         self.attempts.insert(self.last_number, attempt);
         self.by_job.insert(id, self.last_number);

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::router::Router;
 use super::service::TICK;
+use super::sides::YieldingNodes;
 
 /// Does nothing until jobs are used. `joined` resolves when the node knows the peers that were there
 /// at its start, or has waited briefly. Serial jobs also wait until the node `has_searched`.
@@ -46,8 +47,15 @@ pub(crate) async fn follow_peers(
                 .iter()
                 .filter(|node| !node.left && !node.lacks("jobs"))
         };
-        let is_in_minority = 2 * staying().filter(|node| node.live).count() <= staying().count()
+        let takes_copies = staying().any(|node| node.is_self && !node.lacks("copies"));
+        let yielding = staying().filter(|node| takes_copies && node.lacks("copies"));
+        let yielding = YieldingNodes::new(yielding.map(|node| node.run.node.clone()));
+        let missing = staying().filter(|node| !node.live);
+        let live_count = staying().filter(|node| node.live).count();
+        let is_in_minority = yielding
+            .is_smaller_side(live_count, missing.map(|node| &node.run.node))
             || nodes.len() == 1 && expects_peers();
+        *router.yielding.lock() = yielding;
         router.is_in_minority.store(is_in_minority, Relaxed);
         router
             .misses_node

@@ -23,6 +23,7 @@ use super::local_workers::LocalWorkers;
 use super::protocol::{Answer, JobMessage, Order, Query};
 use super::scheduler::{Input, Output};
 use super::seal::Sealer;
+use super::sides::YieldingNodes;
 use super::stats::JobStats;
 use crate::core::broker::Broker;
 
@@ -45,8 +46,9 @@ pub(crate) struct Router {
     pub(super) awaits_links: AtomicBool,
     /// Whether the node has found its first peer, or has given up.
     pub(super) has_searched: AtomicBool,
-    /// Whether at most half of the known nodes are live, or the node has seeds and knows no peer.
+    /// Whether the live nodes are the smaller side of the known ones, or the node has seeds and knows no peer.
     pub(super) is_in_minority: AtomicBool,
+    pub(super) yielding: Mutex<YieldingNodes>,
     /// Whether a known node is not live, and has not left.
     pub(super) misses_node: AtomicBool,
     /// Asks the task that follows the peers to look at them now.
@@ -93,6 +95,7 @@ impl Router {
             awaits_links: AtomicBool::new(false),
             has_searched: AtomicBool::new(false),
             is_in_minority: AtomicBool::new(false),
+            yielding: Mutex::default(),
             misses_node: AtomicBool::new(false),
             peers_changed: Notify::new(),
             step_wanted: Notify::new(),

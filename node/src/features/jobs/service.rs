@@ -258,6 +258,7 @@ impl Service {
             awaits_links: self.router.awaits_links.load(Relaxed),
             peer_count: self.router.count_peers(),
             is_in_minority: self.router.is_in_minority.load(Relaxed),
+            yielding: self.router.yielding.lock().clone(),
             misses_node: self.router.misses_node.load(Relaxed),
             guard: self.guard.get().cloned(),
             congested: self.router.congested(),

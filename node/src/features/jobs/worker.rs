@@ -7,12 +7,13 @@ use bytes::Bytes;
 use tidings_bounds::Time;
 use tidings_membership::Pattern;
 use tokio::sync::SetOnce;
+use tokio::time::sleep;
 
 use super::config::DAY_MS;
 use super::error::JobError;
 use super::id::JobId;
 use super::info::StopReason;
-use super::local_workers::{Ticket, WorkerSignal};
+use super::local_workers::{STOP_TIMEOUT, Ticket, WorkerSignal};
 use super::protocol::{Outcome, WorkerNumber, WorkerProfile};
 use super::record::shorten;
 use super::router::Router;
@@ -49,6 +50,9 @@ pub struct Worker {
 /// The time for which a worker may [give a job back](Job::retry_after): up to 30 days.
 pub type RetryDelay = Time<0, RETRY_DELAY_MS_MAX>;
 
+/// The time that a worker gets to [stop](Job::stop_timeout) its work: up to a day.
+pub type StopTimeout = Time<0, DAY_MS>;
+
 /// Pauses and resumes a [`Worker`], also while a task waits for that worker's next job.
 #[derive(Debug, Clone)]
 pub struct WorkerControl {
@@ -70,6 +74,7 @@ pub struct Job {
     attempt: u32,
     message: Message,
     stop: Arc<SetOnce<StopReason>>,
+    stop_timeout: Option<Duration>,
     result_bytes_max: usize,
 }
 
@@ -132,6 +137,7 @@ impl Worker {
             attempt: taken.attempt,
             message: self.session.trace_delivery(taken.message),
             stop: taken.stop,
+            stop_timeout: taken.is_serial.then_some(STOP_TIMEOUT),
             result_bytes_max: self.session.result_bytes_max(),
         })
     }
@@ -227,6 +233,31 @@ impl Job {
         async move { *stop.wait().await }
     }
 
+    /// Returns for how long a serial job keeps its key after it has been [stopped](Self::stopped), unless it
+    /// is dropped or answered earlier. The default is 20 s. Returns none for other jobs.
+    pub fn stop_timeout(&self) -> Option<Duration> {
+        self.stop_timeout
+    }
+
+    /// Sets the [stop timeout](Self::stop_timeout) of a serial job. Choose the longest time that the work
+    /// needs to stop, because a worker that hangs blocks the key for that long.
+    pub fn set_stop_timeout(&mut self, timeout: StopTimeout) {
+        if let (Some(current), Some(ticket)) = (&mut self.stop_timeout, self.ticket) {
+            *current = timeout.get();
+            self.router
+                .workers(|workers, _| workers.set_stop_timeout(ticket, timeout.get()));
+        }
+    }
+
+    /// Like [`release`](Self::release), for work that has not stopped yet. A serial job goes back only when it
+    /// is dropped, its session ends or its [stop timeout](Self::stop_timeout) has passed.
+    pub fn begin_release(&self) {
+        if let Some(ticket) = self.ticket {
+            self.router
+                .workers(|workers, now| workers.begin_release(ticket, now));
+        }
+    }
+
     /// Finishes the job with this result.
     ///
     /// # Errors
@@ -319,6 +350,19 @@ impl Router {
         self.workers(|workers, _| workers.running())
     }
 
+    pub(crate) fn running_serial_attempts(&self) -> usize {
+        self.workers(|workers, _| workers.running_serial())
+    }
+
+    /// Takes the serial jobs from their workers, and waits until the workers have let go of them.
+    pub(crate) async fn stop_serial_attempts(&self) {
+        self.drain_workers();
+        self.workers(|workers, now| workers.stop_serial(now));
+        while self.running_serial_attempts() > 0 {
+            sleep(STOP_CHECK).await;
+        }
+    }
+
     /// Ends the workers of a session, and gives their jobs to others.
     pub(crate) fn end_session(&self, session: u64) {
         self.workers(|workers, now| workers.end_session(Some(session), now));
@@ -331,4 +375,5 @@ impl Router {
 }
 
 const RETRY_DELAY_MS_MAX: u64 = 30 * DAY_MS;
+const STOP_CHECK: Duration = Duration::from_millis(10);
 const SLOTS_MAX: usize = 4_096;

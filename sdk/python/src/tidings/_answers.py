@@ -45,11 +45,18 @@ class Claimant(TypedDict):
 
 
 @final
+class ClaimWait(TypedDict):
+    code: Literal["starting", "holder_down", "too_few_nodes", "new_nodes", "silent_node", "unreachable_rival", "other"]
+    until_ms: NotRequired[int]
+
+
+@final
 class ClaimInfo(TypedDict):
     holder: NotRequired[Claimant]
     standby_count: int
     standbys: list[Claimant]
     topic: str
+    wait: NotRequired[ClaimWait]
 
 
 @final

@@ -2,9 +2,10 @@ use std::net::SocketAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidings::claims::ClaimWait;
 use tidings::config::{Net, SystemNet};
 use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup, Reachability, ReachedLimit};
-use tidings::{Node, NodeId};
+use tidings::{Node, NodeId, Scope, Topic};
 
 use super::nodes::NodeAnswer;
 
@@ -67,6 +68,22 @@ pub struct CheckupAnswer {
     /// The limits that it has reached in the last five minutes, or because of which a peer has refused it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reached_limits: Vec<LimitAnswer>,
+    /// Up to eight claims in the cluster that have standbys but no holder.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_claims: Vec<WaitingClaimAnswer>,
+}
+
+/// A claim that has standbys but no holder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[schemars(inline)]
+pub struct WaitingClaimAnswer {
+    /// Its scope.
+    pub scope: Scope,
+    /// Its topic.
+    pub topic: Topic,
+    /// Why its standbys wait.
+    pub wait: ClaimWait,
 }
 
 /// A limit on subscriptions or gossip that was reached.
@@ -153,6 +170,7 @@ impl CheckupAnswer {
     pub async fn of(node: &Node) -> Self {
         let (checkup, reachability) = tokio::join!(node.check_up(), node.reachability());
         let jobs = node.job_stats();
+        let waiting = node.waiting_claims(8).into_iter();
         let certificate = node.certificate().zip(node.revocations());
         let peers = |checkup: &Checkup| checkup.peers.iter().map(Into::into).collect();
         Self {
@@ -179,6 +197,9 @@ impl CheckupAnswer {
             peers: checkup.as_ref().map(peers).unwrap_or_default(),
             jobs_lacking_copies: jobs_lacking_copies(node),
             reached_limits: LimitAnswer::all(node),
+            waiting_claims: waiting
+                .map(|(scope, topic, wait)| WaitingClaimAnswer { scope, topic, wait })
+                .collect(),
             reachability,
             lacks_seeds: false,
             renewal: None,

@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::claims::{ClaimError, Claimant};
+use tidings::claims::{ClaimError, ClaimWait, Claimant};
 
 /// A change of a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -23,6 +23,15 @@ pub enum ClaimNotice {
     Extended {
         /// The milliseconds to add to the time for which the claims are safe.
         ms: u64,
+    },
+    /// A NATS client that has asked for explanations waits for something other than a holder.
+    #[schemars(skip)]
+    Waiting {
+        /// The reason, and its end.
+        #[serde(flatten)]
+        wait: ClaimWait,
+        /// The same in words.
+        reason: String,
     },
 }
 

@@ -52,7 +52,6 @@ pub(super) async fn run(
     // A node that stops waits for its sessions. So the client gets all messages that the node
     // accepted for it before the session ends.
     let is_stopping = reason == CloseReason::NodeStopped;
-    // Unless the client has closed the connection, it may still believe that it holds its claims.
     let is_closed_by_client = matches!(
         reason,
         CloseReason::Disconnected(
@@ -61,9 +60,7 @@ pub(super) async fn run(
                 | io::ErrorKind::BrokenPipe
         )
     );
-    if !is_closed_by_client {
-        connection.client.claims.abandon_all();
-    }
+    connection.client.claims.end_all(is_closed_by_client);
     connection.client.release_jobs_if_sent_away(is_stopping);
     if is_stopping {
         registration.announce_leave(&mut connection.client);

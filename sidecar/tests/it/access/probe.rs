@@ -56,6 +56,7 @@ impl Probe {
                 ("{action}", action),
                 ("{number}", "1"),
                 ("{slots}", "1"),
+                ("{time}", "1s"),
                 ("{token}", "1"),
                 ("{report}", "done"),
                 ("{name}", "files"),
@@ -170,9 +171,9 @@ impl Probe {
             .await;
         let tokens: Vec<_> = subject.split('.').collect();
         match tokens[1..] {
-            ["gaps" | "senders" | "refusals"] | ["job", "stops" | "work", ..] | ["claim", ..] => {
-                client.ask(&format!("SUB {subject} 1\r\n")).await.concat()
-            }
+            ["gaps" | "senders" | "refusals"]
+            | ["job", "stops" | "stop_timeout" | "work", ..]
+            | ["claim", ..] => client.ask(&format!("SUB {subject} 1\r\n")).await.concat(),
             ["get", ..] => {
                 let request = format!("SUB _INBOX.x 9\r\nPUB {subject} _INBOX.x 0\r\n\r\n");
                 client.ask(&request).await.concat()

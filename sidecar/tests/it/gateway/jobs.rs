@@ -329,7 +329,7 @@ async fn mistakes_are_refused_with_their_cause() {
         ("get.7", "", "32 hexadecimal digits"),
         (&wait, "soon", "not a time to wait"),
         ("list", r#"{"state":"lost"}"#, "unknown variant `lost`"),
-        ("attempt.7.finish", "", ".release or .progress"),
+        ("attempt.7.finish", "", ".stopping or .progress"),
         ("work.1.a", "", "no service"),
     ] {
         let refusal = agent.ask(subject, payload).await;

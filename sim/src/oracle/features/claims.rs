@@ -240,6 +240,11 @@ impl Claims {
     }
 
     fn check_fence(&self, claim: &History, fence: u64, truth: &GroundTruth) -> Result<(), String> {
+        if self.rivals(claim).any(|rival| rival.fence == Some(fence)) {
+            return Err(format!(
+                "shares the fencing number {fence} with another holder"
+            ));
+        }
         let connected = self.connected_to(claim.run, truth).collect();
         let known = self
             .rivals(claim)
@@ -266,11 +271,9 @@ impl Claims {
             "expired" => (claim.safe_until() <= now).then_some("claim expired"),
             "draining" | "ended" => (!claim.has_node(truth)).then_some("claim drained"),
             "superseded" => {
-                // The sides of a partition can give the same number to different holders.
-                let mut winners = self.rivals(claim).filter(|rival| rival.fence == winner);
-                let has_met = winners.any(|winner| claim.held <= Some(winner.kept_until()));
-                let is_older = claim.fence.is_none_or(|fence| winner <= Some(fence));
-                (is_older && has_met).then_some("claim superseded")
+                let winner = self.rivals(claim).find(|rival| rival.fence == winner)?;
+                let is_older = claim.fence.is_none_or(|fence| winner.fence <= Some(fence));
+                (is_older && claim.held <= Some(winner.kept_until())).then_some("claim superseded")
             }
             "taken" if !claim.plan.waits && claim.held.is_none() => {
                 let mut rivals = self.rivals(claim);

@@ -241,6 +241,7 @@ impl Jobs {
                     attempt,
                     began: now,
                     ended: None,
+                    is_stopping: false,
                     act: None,
                     has_failed: false,
                 };
@@ -258,6 +259,7 @@ impl Jobs {
             JobEvent::Ended { run: number, act } => {
                 let run = self.run(number);
                 run.ended.get_or_insert(now);
+                run.is_stopping = false;
                 run.act = act;
                 run.has_failed |= matches!(act, Some(Act::Fail | Act::Drop));
                 let worker = run.worker;
@@ -400,6 +402,7 @@ impl Jobs {
         truth: &GroundTruth,
     ) -> Result<(), String> {
         let run = self.run(number);
+        run.is_stopping = run.ended.is_none();
         run.ended.get_or_insert(truth.at);
         run.has_failed |= matches!(reason, Stop::Deadline | Stop::Ended);
         let (worker, began) = (run.worker, run.began);
@@ -438,6 +441,7 @@ impl Jobs {
         for run in worker.runs.clone() {
             let run = self.run(run);
             run.has_failed |= is_failure && run.ended.is_none();
+            run.is_stopping = false;
             run.ended.get_or_insert(now);
         }
     }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::StopReason;
-use crate::features::jobs::protocol::{Report, WorkerNumber};
+use crate::features::jobs::protocol::{Outcome, Report, WorkerNumber};
 
 /// This node's number for an attempt.
 pub(crate) type Ticket = u64;
@@ -31,6 +31,11 @@ pub(super) struct Attempt {
     pub(super) has_unsent_progress: bool,
     /// Whether the attempt must run alone, and its worker has not taken it yet.
     pub(super) is_withheld: bool,
+    pub(super) is_taken: bool,
+    pub(super) is_serial: bool,
+    pub(super) stop_timeout: Duration,
+    /// When it was stopped, and its outcome, until that is reported.
+    pub(super) stopping: Option<(Instant, Outcome)>,
 }
 
 impl Attempt {
@@ -39,6 +44,13 @@ impl Attempt {
             && self
                 .deadline
                 .is_some_and(|time| now - self.last_sign >= time)
+    }
+
+    /// Whether it is stopped, and its end no longer waits for the worker.
+    pub(super) fn is_stop_overdue(&self, now: Instant) -> bool {
+        let may_wait = |since| self.is_serial && self.is_taken && now < since + self.stop_timeout;
+        let stopping = self.stopping.as_ref();
+        stopping.is_some_and(|(since, _)| !may_wait(*since))
     }
 
     /// Returns the report that it is running, for each of its schedulers that is `wanted`.
@@ -53,3 +65,6 @@ impl Attempt {
         })
     }
 }
+
+/// The default stop timeout. With an SDK's grace period, it fits into the 30 s that Kubernetes allows after SIGTERM.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,6 +3,7 @@
 mod attempts;
 mod matcher;
 mod retries;
+mod stops;
 mod turns;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use tidings_membership::{Scope, Topic};
 
 use self::attempts::Attempts;
 use self::matcher::{Match, Matcher};
+use self::stops::Stops;
 use super::ledger::{Change, Ledger};
 use super::retention::Retention;
 use super::serial::Serial;
@@ -30,6 +32,7 @@ use crate::features::jobs::store::tables::{Queue, Timer};
 pub(super) struct Dispatch {
     matcher: Matcher,
     attempts: Attempts,
+    stops: Stops,
     pub(super) serial: Serial,
     /// Whether jobs wait for their new owner instead of going to workers.
     is_paused: bool,
@@ -57,6 +60,7 @@ impl Dispatch {
 
     pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) -> Result<()> {
         self.matcher.remove_node(node);
+        self.stops.connect(ledger, node);
         self.attempts.connect(ledger, node)
     }
 
@@ -68,7 +72,9 @@ impl Dispatch {
     ) -> Result<()> {
         self.matcher.remove_node(node);
         self.serial.disconnect(node);
-        self.give_up(ledger, self.attempts.on(|other| has_left && other == node))
+        let is_gone = |other: &NodeId| has_left && other == node;
+        self.stops.give_up(&mut self.serial, is_gone);
+        self.give_up(ledger, self.attempts.on(is_gone))
     }
 
     /// Gives the jobs of nodes that are gone to other workers.
@@ -78,6 +84,7 @@ impl Dispatch {
         self.attempts.settle_passed_on(ledger)?;
         let is_gone = |node: &NodeId| ledger.peers.is_gone(node, now);
         self.attempts.postpone_claims(is_gone);
+        self.stops.give_up(&mut self.serial, is_gone);
         let lost = self.attempts.on(is_gone);
         self.give_up(ledger, lost)
     }
@@ -236,11 +243,14 @@ impl Dispatch {
             }
             Report::Invite(worker) => self.matcher.invite(node, worker),
             Report::Running(id, number, progress) => {
-                if !self.attempts.confirm(node, id, progress.as_deref()) {
-                    adopt(ledger, node, id, number)?;
+                if !self.attempts.confirm(node, id, progress.as_deref())
+                    && !self.stops.has(node, id, number)
+                {
+                    self.adopt(ledger, node, id, number)?;
                 }
             }
             Report::Ended(id, number, outcome) => {
+                self.stops.end(&mut self.serial, node, id, number);
                 let was_followed = self.attempts.number(node, id).is_some();
                 if let Outcome::Done(result) = &outcome {
                     self.take_attempt(node, id);
@@ -254,6 +264,38 @@ impl Dispatch {
                     ledger.send(node, Order::Settled(id, number));
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Handles the report that an attempt is running, which this node has given up.
+    fn adopt(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        node: &NodeId,
+        id: JobId,
+        number: u32,
+    ) -> Result<()> {
+        let Some(old) = ledger.tables.row(id)? else {
+            if ledger.deletion(id)?.is_some() {
+                ledger.send(node, Order::Stop(id, StopReason::Cancelled));
+            }
+            return Ok(());
+        };
+        let state = old.record.status.state;
+        if old.is_owned && state == JobState::Waiting {
+            let new = after_report(ledger, &old, JobState::Running, node, number);
+            return ledger.decide(Some(old), new);
+        }
+        if old.is_owned || state.has_ended() {
+            let reason = stop_reason(Some(&old));
+            self.stops.begin(
+                ledger,
+                &mut self.serial,
+                (node, number),
+                &old.record,
+                reason,
+            );
         }
         Ok(())
     }
@@ -338,7 +380,11 @@ impl Dispatch {
         match new.filter(|new| new.record.status.running_on() == Some(node)) {
             Some(new) if new.is_owned => return,
             Some(_) => {}
-            None => ledger.send(node, Order::Stop(old.id, stop_reason(new))),
+            None => {
+                let attempt = (node, old.status.attempt);
+                self.stops
+                    .begin(ledger, &mut self.serial, attempt, old, stop_reason(new));
+            }
         }
         self.take_attempt(node, old.id);
     }
@@ -366,25 +412,6 @@ impl Dispatch {
     pub(super) fn exceeds_topics(&self, spec: &Spec, max: usize) -> bool {
         self.matcher.topics() >= max && !self.matcher.has_topic(&spec.scope, &spec.topic)
     }
-}
-
-/// Handles the report that an attempt is running, which this node has given up.
-fn adopt(ledger: &mut Ledger<'_>, node: &NodeId, id: JobId, number: u32) -> Result<()> {
-    let Some(old) = ledger.tables.row(id)? else {
-        if ledger.deletion(id)?.is_some() {
-            ledger.send(node, Order::Stop(id, StopReason::Cancelled));
-        }
-        return Ok(());
-    };
-    let state = old.record.status.state;
-    if old.is_owned && state == JobState::Waiting {
-        let new = after_report(ledger, &old, JobState::Running, node, number);
-        return ledger.decide(Some(old), new);
-    }
-    if old.is_owned || state.has_ended() {
-        ledger.send(node, Order::Stop(id, stop_reason(Some(&old))));
-    }
-    Ok(())
 }
 
 /// Stores a result. Any holder takes the first one that it gets, from whichever attempt.

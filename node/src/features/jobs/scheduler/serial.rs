@@ -105,6 +105,24 @@ impl Serial {
         self.unreviewed.push(id);
     }
 
+    /// Lets an attempt hold its key although its job is no longer running in the store.
+    pub(super) fn begin_stop(&mut self, id: LineId, place: Place) {
+        self.changing_line(id).stopping.push(place);
+    }
+
+    pub(super) fn end_stop(&mut self, id: LineId, place: Place) {
+        let stopping = &mut self.changing_line(id).stopping;
+        if let Some(index) = stopping.iter().position(|other| *other == place) {
+            stopping.swap_remove(index);
+        }
+    }
+
+    fn changing_line(&mut self, id: LineId) -> &mut Line {
+        self.unannounced.push(id);
+        self.unreviewed.push(id);
+        self.lines.entry(id).or_default()
+    }
+
     /// Sends a peer all heads. They come before the greeting, which tells the peer that they are complete.
     pub(super) fn connect(
         &mut self,

@@ -13,6 +13,7 @@ use crate::features::jobs::guard::ScheduleGuard;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
 use crate::features::jobs::protocol::{JobMessage, NewJob};
+use crate::features::jobs::sides::YieldingNodes;
 
 /// Something that has happened since the last step.
 #[derive(Debug)]
@@ -65,8 +66,9 @@ pub(crate) struct Moment {
     pub(crate) awaits_links: bool,
     /// The number of peers with channels, whose inputs may still be queued. None during the first search for a peer.
     pub(crate) peer_count: Option<usize>,
-    /// Whether membership misses half of the cluster or more. A new scheduler has never met those peers.
+    /// Whether membership sees this node on the smaller side. A new scheduler has never met the missing peers.
     pub(crate) is_in_minority: bool,
+    pub(crate) yielding: YieldingNodes,
     /// Whether membership misses any node.
     pub(crate) misses_node: bool,
     /// None if schedules run without a check.

@@ -21,6 +21,7 @@ use crate::features::jobs::protocol::{
     NewJob, Offer, Order, Outcome, Query, Replication, Report, WorkerProfile,
 };
 use crate::features::jobs::record::{Spec, Task};
+use crate::features::jobs::sides::YieldingNodes;
 use crate::features::jobs::status::Status;
 
 const HOLD: Duration = Duration::from_secs(30);
@@ -36,6 +37,8 @@ struct Cluster {
     unix: Duration,
     /// Whether membership knows of a further node, which is unreachable.
     misses_node: bool,
+    /// A node that takes no copies.
+    laptop: Option<usize>,
     /// Pairs of a sender and a receiver.
     links: BTreeSet<(usize, usize)>,
     /// The offers that the test has not looked at, each with whether its job is to run alone.
@@ -114,6 +117,7 @@ impl Cluster {
             now,
             unix: 20_000 * DAY,
             misses_node: false,
+            laptop: None,
             links: BTreeSet::new(),
             offers: Vec::new(),
             sent: Vec::new(),
@@ -199,6 +203,7 @@ impl Cluster {
             awaits_links: false,
             peer_count: Some(0),
             is_in_minority: false,
+            yielding: YieldingNodes::new(self.laptop.filter(|laptop| *laptop != node).map(name)),
             misses_node: self.misses_node,
             guard: Default::default(),
         };

@@ -9,7 +9,7 @@ use tidings::errors::TopicError;
 use tidings::{Message, Topic};
 
 use super::Client;
-use super::claims::ClaimEvent;
+use super::claims::{ClaimEvent, Entry};
 use crate::api::ClaimNotice;
 use crate::gateway::clients::connection_record::Subscription;
 use crate::gateway::protocol::reply;
@@ -17,16 +17,22 @@ use crate::gateway::protocol::reply;
 impl Client {
     /// Refusals are notices too, because client libraries cannot connect an `-ERR` with its subscription.
     pub(super) fn claim(&mut self, request: &str, queue: Option<&str>, sid: &str) {
-        let (topic, mut options) = match parse(request, queue) {
+        let (topic, mut options, is_explained) = match parse(request, queue) {
             Ok(parsed) => parsed,
             Err(error) => return self.notify(sid, &ClaimNotice::invalid(format!("{error:#}"))),
         };
         self.last_tag += 1;
         options.tag = self.last_tag;
         options.needs_renewal = true;
-        let ttl = options.ttl.get();
-        match self.session.stand_by(&topic, options) {
-            Ok(claim) => self.claims.add(sid, claim, self.last_tag, ttl),
+        match self.session.stand_by(&topic, options.clone()) {
+            Ok(claim) => self.claims.add(
+                sid,
+                Entry {
+                    claim,
+                    options,
+                    is_explained,
+                },
+            ),
             Err(error) => self.notify(sid, &ClaimNotice::of_end(&error, false)),
         }
     }
@@ -89,7 +95,12 @@ impl Client {
     }
 
     fn report_claim(&mut self, sid: Box<str>, tag: u64) {
-        let Some(claim) = self.claims.get(&sid, tag) else {
+        let Some(Entry {
+            claim,
+            is_explained,
+            ..
+        }) = self.claims.get(&sid, tag)
+        else {
             return;
         };
         match (claim.check(), claim.member()) {
@@ -109,7 +120,12 @@ impl Client {
                 self.tags.insert(sid.clone(), tag);
                 self.notify(&sid, &ClaimNotice::Held { fence });
             }
-            (Ok(_), _) => {}
+            (Ok(_), _) => {
+                if let Some(wait) = claim.wait().filter(|_| *is_explained) {
+                    let reason = wait.describe(self.context.node.unix_time().as_millis() as u64);
+                    self.notify(&sid, &ClaimNotice::Waiting { wait, reason });
+                }
+            }
         }
         self.claims.watch(sid);
     }
@@ -124,14 +140,15 @@ impl Client {
     }
 }
 
-/// Parses a topic that may follow settings, such as `ttl=10s,wait=false.planner`.
-fn parse(request: &str, queue: Option<&str>) -> anyhow::Result<(Topic, ClaimOptions)> {
+/// Parses a topic that may follow settings, such as `ttl=10s,wait=false.planner`. The flag is the setting `explain`.
+fn parse(request: &str, queue: Option<&str>) -> anyhow::Result<(Topic, ClaimOptions, bool)> {
     ensure!(queue.is_none(), "a claim cannot be in a queue group");
     let with_settings = request
         .split_once('.')
         .filter(|(first, _)| first.contains('='));
     let (settings, topic) = with_settings.unwrap_or(("", request));
     let mut options = ClaimOptions::default();
+    let mut is_explained = false;
     for setting in settings.split_terminator(',') {
         match setting.split_once('=') {
             // A dot ends the settings, so `ttl=1.5s` must not pass for one second.
@@ -147,14 +164,17 @@ fn parse(request: &str, queue: Option<&str>) -> anyhow::Result<(Topic, ClaimOpti
                     .context("min_nodes")?
             }
             Some(("wait", value)) => options.waits = value.parse().context("wait")?,
-            _ => bail!("{setting:?} is not a setting of a claim; use ttl=, min_nodes= or wait="),
+            Some(("explain", value)) => is_explained = value.parse().context("explain")?,
+            _ => bail!(
+                "{setting:?} is not a setting of a claim; use ttl=, min_nodes=, wait= or explain="
+            ),
         }
     }
     let topic = Topic::parse(topic).map_err(|error| match error {
         TopicError::Wildcard(_) => anyhow!("{topic} is a pattern, and only a topic can be claimed"),
         error => error.into(),
     })?;
-    Ok((topic, options))
+    Ok((topic, options, is_explained))
 }
 
 const NOTICES_AT_ONCE: usize = 64;

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tidings::Session;
-use tidings::claims::Claim;
+use tidings::claims::{Claim, ClaimOptions};
 use tokio::time::{Instant, Sleep, sleep};
 
 /// A subscription to this prefix, optional settings and a topic claims that topic.
@@ -21,8 +21,8 @@ pub(super) const CLAIM_PREFIX: &str = "$TIDINGS.claim.";
 pub(crate) struct ClientClaims(Option<Box<Open>>);
 
 struct Open {
-    /// Each claim with the tag of its subscription. A lost claim stays until the client unsubscribes.
-    by_sid: HashMap<Box<str>, (Claim, u64)>,
+    /// A lost claim stays until the client unsubscribes.
+    by_sid: HashMap<Box<str>, Entry>,
     changes: FuturesUnordered<BoxFuture<'static, ClaimEvent>>,
     /// A part of the shortest TTL.
     interval: Duration,
@@ -32,8 +32,15 @@ struct Open {
     confirmed_at: Instant,
 }
 
+pub(super) struct Entry {
+    pub(super) claim: Claim,
+    pub(super) options: ClaimOptions,
+    /// Whether the client wants to know why it waits.
+    pub(super) is_explained: bool,
+}
+
 pub(crate) enum ClaimEvent {
-    /// The claim with this `sid` and tag is held now, or has ended.
+    /// The claim with this `sid` and tag has changed.
     Changed(Box<str>, u64),
     PingDue,
     RenewalDue,
@@ -90,20 +97,23 @@ impl ClientClaims {
     /// Returns the `sid` of a claim, preferably a held one, whose subscription the client certainly reads.
     pub(super) fn any_sid(&self) -> Option<Box<str>> {
         let claims = &self.0.as_ref()?.by_sid;
-        let held = claims.iter().find(|(_, (claim, _))| claim.is_held());
+        let held = claims.iter().find(|(_, entry)| entry.claim.is_held());
         Some(held.or(claims.iter().next())?.0.clone())
     }
 
-    pub(crate) fn abandon_all(&mut self) {
-        let all = self
-            .0
-            .take()
-            .into_iter()
-            .flat_map(|open| open.by_sid.into_values());
-        all.for_each(|(claim, _)| claim.abandon());
+    /// Ends the claims of a connection. Unless the client has closed it, the client may still believe that it holds
+    /// them. A claim with `min_nodes` does not rely on that, because a proxy may have closed only this side.
+    pub(crate) fn end_all(&mut self, is_closed_by_client: bool) {
+        let all = self.0.take().into_iter();
+        for entry in all.flat_map(|open| open.by_sid.into_values()) {
+            if !is_closed_by_client || entry.options.min_nodes.get() > 1 {
+                entry.claim.abandon();
+            }
+        }
     }
 
-    pub(super) fn add(&mut self, sid: &str, claim: Claim, tag: u64, ttl: Duration) {
+    pub(super) fn add(&mut self, sid: &str, entry: Entry) {
+        let ttl = entry.options.ttl.get();
         let open = self.0.get_or_insert_with(|| {
             Box::new(Open {
                 by_sid: HashMap::new(),
@@ -115,7 +125,7 @@ impl ClientClaims {
                 confirmed_at: Instant::now(),
             })
         });
-        open.by_sid.insert(sid.into(), (claim, tag));
+        open.by_sid.insert(sid.into(), entry);
         open.interval = open.interval.min(ttl / 4);
         open.confirmed_at = Instant::now();
         open.timer.as_mut().reset(open.confirmed_at + open.interval);
@@ -125,8 +135,9 @@ impl ClientClaims {
     /// Asks for an event at the claim's next change.
     pub(super) fn watch(&mut self, sid: Box<str>) {
         if let Some(open) = &mut self.0
-            && let Some(&(ref claim, tag)) = open.by_sid.get(&sid)
+            && let Some(Entry { claim, options, .. }) = open.by_sid.get(&sid)
         {
+            let tag = options.tag;
             // Without tokio's budget, no change can stay hidden when the client's PING is answered.
             let changed = tokio::task::unconstrained(claim.changed());
             open.changes.push(Box::pin(async move {
@@ -136,9 +147,9 @@ impl ClientClaims {
         }
     }
 
-    pub(super) fn get(&mut self, sid: &str, tag: u64) -> Option<&mut Claim> {
-        let (claim, current) = self.0.as_mut()?.by_sid.get_mut(sid)?;
-        (*current == tag).then_some(claim)
+    pub(super) fn get(&mut self, sid: &str, tag: u64) -> Option<&mut Entry> {
+        let entry = self.0.as_mut()?.by_sid.get_mut(sid)?;
+        (entry.options.tag == tag).then_some(entry)
     }
 
     pub(super) fn has(&self, sid: &str) -> bool {
@@ -149,7 +160,7 @@ impl ClientClaims {
 
     /// Takes a claim out. Dropping it releases it.
     pub(super) fn remove(&mut self, sid: &str) -> Option<Claim> {
-        let (claim, _) = self.0.as_mut()?.by_sid.remove(sid)?;
+        let Entry { claim, .. } = self.0.as_mut()?.by_sid.remove(sid)?;
         self.0.take_if(|open| open.by_sid.is_empty());
         Some(claim)
     }

@@ -10,7 +10,7 @@ use tidings::{Headers, Pattern};
 
 use super::jobs::answer::{Answer, Recipient, invalid};
 use super::jobs::submissions::Submission;
-use super::jobs::workers::{ATTEMPT_PREFIX, Notice, STOPS, WORK_PREFIX};
+use super::jobs::workers::{ATTEMPT_PREFIX, Notice, STOP_TIMEOUT_PREFIX, STOPS, WORK_PREFIX};
 use super::jobs::{JOB_PREFIX, JobEvents};
 use super::{Client, is_dry_run, reply_to};
 use crate::common::job_times::JobTimes;
@@ -89,7 +89,7 @@ impl Client {
         Ok(0)
     }
 
-    /// Starts a worker, or the notices of stopped jobs. Returns `None` for any other subject.
+    /// Starts a worker or the notices of stopped jobs, or sets the stop timeout. Returns `None` for any other subject.
     pub(super) fn subscribe_to_jobs(
         &mut self,
         subject: &str,
@@ -99,6 +99,13 @@ impl Client {
         if subject == STOPS {
             self.jobs.parts(&self.session).workers.report_stops(sid);
             return Some(Ok(()));
+        }
+        if let Some(time) = subject.strip_prefix(STOP_TIMEOUT_PREFIX) {
+            let workers = &mut self.jobs.parts(&self.session).workers;
+            let set = time.parse().map(|time| workers.stop_timeout = Some(time));
+            return Some(
+                set.map_err(|error| ClientError::subscribe(subject, queue, format!("{error}"))),
+            );
         }
         let work = subject.strip_prefix(WORK_PREFIX)?;
         Some(self.start_worker(subject, work, queue, sid))

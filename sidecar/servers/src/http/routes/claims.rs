@@ -15,12 +15,13 @@ use futures::{FutureExt, StreamExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidings::claims::{ClaimError, ClaimOptions, ClaimTtl};
+use tidings::claims::{ClaimError, ClaimOptions, ClaimTtl, ForcedRelease};
 use tidings::config::{Count, Overflow};
 use tidings::gateway::InboxItem;
 use tidings::{AgentName, Inbox, Scope, SessionOptions, Topic};
 use tokio::task::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
+use tracing::warn;
 
 use super::body;
 use super::events::{self, HEARTBEAT, event};
@@ -52,6 +53,13 @@ struct ClaimQuery {
     wait: Option<bool>,
     /// The claimant's name in lists of claims.
     agent: Option<AgentName>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ReleaseQuery {
+    /// The scope, if it is not your own.
+    scope: Option<Scope>,
 }
 
 /// The caller has joined the line.
@@ -136,6 +144,33 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .answers(409, "The claim is lost.")
     .json::<ClaimEnd>();
     table.add(route, renew);
+
+    let route = Route::new(
+        "POST /v1/topics/{topic}/claims/release",
+        "claims",
+        "forceRelease",
+        "Force the release of a claim",
+    )
+    .describe(
+        "The holder gets 5 s to stop, and standbys no longer wait for claimants whose nodes are down. \
+         A holder that is frozen or cut off may then work beside its successor.",
+    )
+    .query::<ReleaseQuery>()
+    .parameter::<Topic>("topic", "The topic, percent-encoded.")
+    .answers(200, "The live nodes have been asked.")
+    .json::<ForcedRelease>();
+    table.add(route, force_release);
+}
+
+async fn force_release(
+    State(state): State<HttpState>,
+    caller: Caller,
+    Path(topic): Path<Topic>,
+    Query(query): Query<ReleaseQuery>,
+) -> Result<Json<ForcedRelease>, Error> {
+    let scope = caller.readable_scope(query.scope)?;
+    warn!(%scope, %topic, identity = caller.identity(), "an operator releases a claim");
+    Ok(Json(state.node.force_release(scope, topic).await))
 }
 
 async fn claim(

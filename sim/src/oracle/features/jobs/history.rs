@@ -54,6 +54,8 @@ pub(super) struct Run {
     pub(super) began: Duration,
     /// When it was answered or stopped, or lost its worker.
     pub(super) ended: Option<Duration>,
+    /// Whether it was stopped, and its worker is still busy with it.
+    pub(super) is_stopping: bool,
     pub(super) act: Option<Act>,
     /// Whether it may count as a failed attempt.
     pub(super) has_failed: bool,
@@ -104,6 +106,10 @@ impl History {
     /// Returns whether this job was confirmed before the other was submitted.
     pub(super) fn precedes(&self, other: &Self) -> bool {
         self.confirmed().is_some_and(|at| at < other.submits[0].at)
+    }
+
+    pub(super) fn may_be_withdrawn(&self) -> bool {
+        self.is_cancel_requested || self.is_delete_requested
     }
 
     /// Returns whether both jobs have the same serial key.

@@ -1,4 +1,5 @@
-//! Jobs with one serial key run one at a time, and in the order of their receipts.
+//! Jobs with one serial key run one at a time, and in the order of their receipts. A run that is stopped
+//! holds its key until its worker has let go of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -62,7 +63,11 @@ impl Serial {
             .iter()
             .filter(|(other, history)| **other != number && history.shares_key(job));
         for (other_number, other) in others.clone() {
-            if let Some(run) = other.runs.iter().find(|run| run.ended.is_none()) {
+            if let Some(run) = other
+                .runs
+                .iter()
+                .find(|run| run.ended.is_none() || run.is_stopping)
+            {
                 if !self.may_overlap(job, other, run, faults, truth) {
                     return Err(format!(
                         "job {other_number} with the same serial key is running"
@@ -104,10 +109,11 @@ impl Serial {
         faults: &Faults,
         truth: &GroundTruth,
     ) -> bool {
-        let is_late = |ms| run.began + Duration::from_millis(ms) <= truth.at;
+        // Only its owner's memory holds the key of a job that has ended in the store.
+        let may_be_withdrawn = job.may_be_withdrawn() || other.may_be_withdrawn();
         // An heir that does not know of an attempt repeats it, or lets the job expire.
         let may_be_replaced = other.runs.len() > 1 || other.plan.ttl_ms.is_some();
-        other.plan.deadline_ms.is_some_and(is_late)
+        may_be_withdrawn && !faults.was_calm(run.began..truth.at)
             || may_be_replaced && faults.may_hide(run.began..truth.at)
             || self.may_lose_key(job, run.began, faults, truth)
             || self.may_lose_key(other, run.began, faults, truth)
@@ -128,6 +134,7 @@ impl Serial {
                 && faults.may_hide(run.began..run.ended.unwrap_or(truth.at))
         };
         job.is_retry_requested
+            || job.may_be_withdrawn()
             || job.runs.iter().any(may_be_forgotten)
             || may_miss_peer && self.partitions_in(submission.clone()).next().is_some()
             || self.may_lose_key(job, submission.start, faults, truth)
@@ -156,9 +163,7 @@ impl Serial {
                     .clone()
                     .any(|partition| coincide(at, partition.start))
         });
-        job.is_cancel_requested
-            || job.is_delete_requested
-            || job.may_have_twin(faults, truth)
+        job.may_have_twin(faults, truth)
             || faults.has_restored_since(job.submits[0].at)
             || may_lack_holder
             || partitions.any(|partition| faults.has_outage_in(partition))

@@ -17,6 +17,8 @@ pub(super) struct Line {
     copies: BTreeSet<Place>,
     /// More than one job runs only after a partition.
     running: Vec<JobId>,
+    /// The jobs whose workers have been told to stop, and may still be busy. They count as running.
+    pub(super) stopping: Vec<Place>,
     heads: Vec<PeerHead>,
     /// The head of this store, as the peers know it.
     pub(super) announced: Option<Head>,
@@ -60,6 +62,16 @@ impl Line {
     }
 
     pub(super) fn head(&self) -> Option<Head> {
+        let stopping = self.stopping.iter().map(|place| Head {
+            first: *place,
+            first_owned: Some(*place),
+            running: Some(place.1),
+            last_order: place.0,
+        });
+        stopping.chain(self.stored_head()).reduce(combine)
+    }
+
+    fn stored_head(&self) -> Option<Head> {
         let first_owned = self.owned.keys().next().copied();
         Some(Head {
             first: self
@@ -148,7 +160,8 @@ impl Line {
     /// Returns the job of this node that no other job holds up, and its round.
     pub(super) fn next_job(&self) -> Option<(JobId, u64)> {
         let (place, round) = self.owned.first_key_value()?;
-        (self.running.is_empty() && self.blocker(*place).is_none()).then_some((place.1, *round))
+        let is_idle = self.running.is_empty() && self.stopping.is_empty();
+        (is_idle && self.blocker(*place).is_none()).then_some((place.1, *round))
     }
 
     /// Returns another job that is running, or else the first job if it comes before this place.

@@ -170,8 +170,13 @@ impl Rounds {
 pub(super) fn may_be_cut_off(ledger: &Ledger<'_>, holders_at_start: &[NodeId]) -> bool {
     let now = ledger.moment.now;
     let peers = &ledger.peers;
+    let absent = absent_peers(ledger, holders_at_start);
+    let present = peers.connected().count() + 1;
     !ledger.knows_peers()
-        || absent_peers(ledger, holders_at_start).len() > peers.connected().count()
+        || ledger
+            .moment
+            .yielding
+            .is_smaller_side(present, absent.iter())
         || (ledger.moment.awaits_links || ledger.moment.is_in_minority)
             && peers.is_within_first_hold(now)
 }

@@ -68,8 +68,9 @@ fn retry_keeps_its_place_and_any_end_frees_the_key() {
         [second],
         "a retry by a user waits for the running job"
     );
-    cluster.offers.clear();
     cluster.change(1, second, JobAction::Delete);
+    assert_eq!(offered(&cluster), [second], "its worker is still stopping");
+    cluster.answer(1, Outcome::Lost);
     assert_eq!(cluster.answer(0, done()).id, first);
     assert_eq!(offered(&cluster), [third]);
 }
@@ -109,6 +110,29 @@ fn smaller_side_begins_no_turn_within_the_hold() {
     assert_eq!(offered(&cluster), [other]);
     cluster.pass(2 * HOLD);
     assert_eq!(offered(&cluster), [other, lonely]);
+}
+
+#[test]
+fn server_does_not_wait_for_a_laptop_but_the_laptop_waits() {
+    let mut cluster = with_workers(2);
+    cluster.laptop = Some(1);
+    cluster.isolate(1);
+    let [_, on_server] = [1, 0].map(|node| cluster.receipt(node, single_turn(), None).id);
+    assert_eq!(offered(&cluster), [on_server]);
+}
+
+#[test]
+fn cancelled_job_holds_its_key_across_a_restart_of_its_owner() {
+    let mut cluster = with_workers(1);
+    let [first, second] = [(); 2].map(|()| cluster.submit(single_turn()));
+    cluster.change(0, first, JobAction::Cancel);
+    cluster.restart(0);
+    cluster.link([0]);
+    cluster.tell(0, JobMessage::Report(Report::Running(first, 1, None)));
+    cluster.add_worker(0, 8);
+    assert_eq!(offered(&cluster), [first]);
+    cluster.answer(0, Outcome::Lost);
+    assert_eq!(offered(&cluster), [second]);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use futures::{FutureExt, StreamExt};
 use rustc_hash::FxHashMap;
 use serde_json::json;
 use tidings::gateway::BudgetShare;
-use tidings::jobs::{Job, JobError, Worker, WorkerControl};
+use tidings::jobs::{Job, JobError, StopTimeout, Worker, WorkerControl};
 use tidings::{Headers, Message, Topic};
 
 use super::answer::{invalid, refusal};
@@ -29,6 +29,8 @@ pub(crate) const WORK_PREFIX: &str = "$TIDINGS.job.work.";
 pub(crate) const ATTEMPT_PREFIX: &str = "$TIDINGS.job.attempt.";
 /// The subject on which a client learns that a job was taken from it.
 pub(crate) const STOPS: &str = "$TIDINGS.job.stops";
+/// A subscription to this prefix and a time sets the stop timeout of the client's serial jobs.
+pub(crate) const STOP_TIMEOUT_PREFIX: &str = "$TIDINGS.job.stop_timeout.";
 
 /// The session limits the number of workers. Above [`FREE_BYTES`], the attempts need a share of the
 /// node's memory budget. Without one, the client gets its next job after it has answered another.
@@ -41,6 +43,7 @@ pub(crate) struct Workers {
     held: BudgetShare,
     silence: SilenceWatch,
     stops: Option<Subscription>,
+    pub(crate) stop_timeout: Option<StopTimeout>,
     /// The future notice of each attempt's stop, if the client has asked for such notices.
     future_stops: FuturesUnordered<Abortable<BoxFuture<'static, String>>>,
 }
@@ -85,6 +88,7 @@ impl Workers {
             held,
             silence: SilenceWatch::new(),
             stops: None,
+            stop_timeout: None,
             future_stops: FuturesUnordered::new(),
         }
     }
@@ -211,8 +215,13 @@ impl Workers {
                 let attempt = self.attempts.get(&number).ok_or_else(unknown)?;
                 attempt.job.write(Bytes::copy_from_slice(payload))
             }
+            Some("stopping") => {
+                let attempt = self.attempts.get(&number).ok_or_else(unknown)?;
+                attempt.job.begin_release();
+                Ok(())
+            }
             Some(_) => {
-                let problem = "only .write, .fail, .reject, .release or .progress may follow a job's reply subject";
+                let problem = "only .write, .fail, .reject, .release, .stopping or .progress may follow a job's reply subject";
                 return Err(invalid(problem));
             }
         })
@@ -267,6 +276,9 @@ impl Workers {
             // The inbox reports why the session ended.
             Err(_) => return Poll::Pending,
         };
+        if let Some(timeout) = self.stop_timeout {
+            job.set_stop_timeout(timeout);
+        }
         self.last_number += 1;
         let reply_to = format!("{ATTEMPT_PREFIX}{}", self.last_number);
         let notice = worker.subscription.deliver(as_message(&mut job), reply_to);
@@ -332,18 +344,24 @@ impl Notice {
     }
 }
 
-/// Returns a job as its worker gets it, with the headers for its sender, its id and its attempt.
+/// Returns a job as its worker gets it, with the headers for its sender, its id, its attempt and its stop timeout.
 fn as_message(job: &mut Job) -> Message {
     const JOB: &str = "Tidings-Job";
     const ATTEMPT: &str = "Tidings-Attempt";
+    const STOP_TIMEOUT: &str = "Tidings-Stop-Timeout";
     let payload = job.take_payload();
     let message = job.message();
     let applied = message.headers.with_applied();
     let headers = applied.as_ref().unwrap_or(&message.headers);
     // Only well-formed lines are left after `with_sender`, so none can hide one of these names.
-    let headers = job_options::without(&headers.with_sender(message.sender()), &[JOB, ATTEMPT])
+    let headers = headers.with_sender(message.sender());
+    let headers = job_options::without(&headers, &[JOB, ATTEMPT, STOP_TIMEOUT])
         .with(JOB, &job.id().to_string())
         .and_then(|headers| headers.with(ATTEMPT, &job.attempt().to_string()))
+        .and_then(|headers| match job.stop_timeout() {
+            Some(time) => headers.with(STOP_TIMEOUT, &format!("{}ms", time.as_millis())),
+            None => Ok(headers),
+        })
         .expect("digits can be added to a well-formed block");
     Message::new(message.topic.clone(), payload).with_headers(headers)
 }

@@ -1,0 +1,75 @@
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Why a standby does not get a claim that no live node holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
+pub struct ClaimWait {
+    /// The reason.
+    pub code: WaitCode,
+    /// When the wait ends, if that is known: in milliseconds since the Unix epoch, by the clock of the standby's node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<u64>,
+}
+
+/// The reason for a wait. It displays as a sentence for people.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
+pub enum WaitCode {
+    /// The standby's node has just started, and is looking for its peers.
+    Starting,
+    /// A claimant's node is down, and that claimant may hold the claim until its TTL has passed.
+    HolderDown,
+    /// Fewer than `min_nodes` nodes answer.
+    TooFewNodes,
+    /// Too few nodes have run for long enough to count towards `min_nodes`.
+    NewNodes,
+    /// A live node has not answered.
+    SilentNode,
+    /// There is a claimant on a node that the standby's node cannot reach.
+    UnreachableRival,
+    /// A reason that only a later release knows.
+    #[serde(other)]
+    Other,
+}
+
+impl ClaimWait {
+    /// Returns the reason in words, with the time that is left at this time since the Unix epoch.
+    pub fn describe(&self, now_ms: u64) -> String {
+        match self.until_ms {
+            Some(until) => {
+                let seconds = until.saturating_sub(now_ms).div_ceil(1_000);
+                format!("{}; {seconds} s are left", self.code)
+            }
+            None => self.code.to_string(),
+        }
+    }
+
+    /// Whether both say the same. The end of one wait moves a little, because it is derived from two clocks.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let [one, two] = [self, other].map(|wait| wait.until_ms.unwrap_or(0));
+        self.code == other.code && one.abs_diff(two) < 1_000
+    }
+}
+
+impl fmt::Display for WaitCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Starting => "the standby's node has just started, and is looking for its peers",
+            Self::HolderDown => "a claimant's node is down, and its TTL has not passed",
+            Self::TooFewNodes => "fewer than min_nodes nodes answer",
+            Self::NewNodes => {
+                "a node counts towards min_nodes only once it has run for the TTL and 5 s"
+            }
+            Self::SilentNode => "a live node has not answered",
+            Self::UnreachableRival => {
+                "there is a claimant on a node that the standby's node cannot reach"
+            }
+            Self::Other => "this release does not know the reason",
+        })
+    }
+}

@@ -1,0 +1,82 @@
+//! The attempts that this node has told to stop.
+//!
+//! A cancelled job has ended in the store, while its worker may still be busy. So a serial attempt holds its key
+//! until the worker's node reports its end. After a restart, that node reports the attempt as running, and gets
+//! the order to stop again.
+
+use std::collections::BTreeMap;
+
+use tidings_identity::NodeId;
+
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::info::StopReason;
+use crate::features::jobs::protocol::Order;
+use crate::features::jobs::record::{LineId, Record};
+use crate::features::jobs::scheduler::ledger::Ledger;
+use crate::features::jobs::scheduler::serial::Serial;
+use crate::features::jobs::store::tables::Place;
+
+/// Each serial attempt here takes a slot of a worker.
+#[derive(Default)]
+pub(super) struct Stops(BTreeMap<(NodeId, JobId), Stop>);
+
+struct Stop {
+    attempt: u32,
+    reason: StopReason,
+    line: LineId,
+    place: Place,
+}
+
+impl Stops {
+    pub(super) fn begin(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        serial: &mut Serial,
+        (node, attempt): (&NodeId, u32),
+        record: &Record,
+        reason: StopReason,
+    ) {
+        ledger.send(node, Order::Stop(record.id, reason));
+        let Some(line) = record.spec.line() else {
+            return;
+        };
+        let place = record.place();
+        let stop = Stop {
+            attempt,
+            reason,
+            line,
+            place,
+        };
+        serial.begin_stop(line, place);
+        if let Some(earlier) = self.0.insert((node.clone(), record.id), stop) {
+            serial.end_stop(earlier.line, earlier.place);
+        }
+    }
+
+    pub(super) fn has(&self, node: &NodeId, id: JobId, attempt: u32) -> bool {
+        let stop = self.0.get(&(node.clone(), id));
+        stop.is_some_and(|stop| stop.attempt == attempt)
+    }
+
+    /// Repeats the orders on a new channel. The claim makes the node report an attempt that has ended meanwhile.
+    pub(super) fn connect(&self, ledger: &mut Ledger<'_>, node: &NodeId) {
+        for ((_, id), stop) in self.0.iter().filter(|((to, _), _)| to == node) {
+            ledger.send(node, Order::Claim(*id, stop.attempt));
+            ledger.send(node, Order::Stop(*id, stop.reason));
+        }
+    }
+
+    pub(super) fn end(&mut self, serial: &mut Serial, node: &NodeId, id: JobId, attempt: u32) {
+        if self.has(node, id, attempt)
+            && let Some(stop) = self.0.remove(&(node.clone(), id))
+        {
+            serial.end_stop(stop.line, stop.place);
+        }
+    }
+
+    pub(super) fn give_up(&mut self, serial: &mut Serial, is_gone: impl Fn(&NodeId) -> bool) {
+        for (_, stop) in self.0.extract_if(.., |(node, _), _| is_gone(node)) {
+            serial.end_stop(stop.line, stop.place);
+        }
+    }
+}
