@@ -7,13 +7,18 @@ mod lease;
 mod printer;
 mod program;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::{Args, value_parser};
 use tidings::Topic;
 use tidings::claims::ClaimTtl;
-use tokio::time::sleep;
+use tidings::config::Time;
+use tidings::errors::TopicError;
+use tidings::jobs::StopTimeout;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use self::lease::{Ended, Event, Lease};
@@ -33,10 +38,10 @@ use crate::cli::signals::StopSignals;
 /// becomes a standby again, there or at another node of the cluster. Standard error says when it
 /// waits, holds and loses.
 ///
-/// With --run, the command releases the claim when the program ends, and exits with the program's
-/// code. After a loss, SIGTERM or Ctrl-C, the program's process group gets SIGTERM. SIGKILL follows
-/// before the TTL has passed, and after 10 s at most; after 0.1 s if the connection has ended; and at a
-/// second signal. The group is also killed if this command is killed or frozen.
+/// With a program, the command releases the claim when the program ends, and exits with the program's
+/// code. After a loss, SIGTERM or Ctrl-C, the program and its children get SIGTERM. SIGKILL follows after
+/// --stop-timeout, or at a second signal. After a loss it comes before the TTL has passed, and after 0.1 s if
+/// the connection has ended. The program is also killed if this command is killed or frozen.
 #[derive(Debug, Args)]
 pub(crate) struct ClaimArgs {
     #[command(flatten)]
@@ -49,14 +54,20 @@ pub(crate) struct ClaimArgs {
 
 #[derive(Debug, Args)]
 struct Claimant {
-    /// The topic
-    #[arg(value_parser = Topic::parse)]
+    /// The topic. It may begin with a dot, as the name of a file does
+    #[arg(value_parser = claimed_topic)]
     topic: Topic,
     /// A shell command to start each time the claim is won. It finds TIDINGS_TOPIC and the fencing
     /// number TIDINGS_FENCE in its environment. Its standard input is empty: to get the topic's
     /// messages, it subscribes as usual
     #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
     run: Option<String>,
+    /// A program with its arguments, which is started like --run, but without a shell
+    #[arg(last = true, value_name = "PROGRAM", conflicts_with_all = ["run", "json"])]
+    program: Vec<OsString>,
+    /// How long the program may take to end after SIGTERM. The command keeps the claim meanwhile
+    #[arg(long, value_name = "TIME", default_value = "20s")]
+    stop_timeout: StopTimeout,
     /// How long the holder may be silent, 1 s to an hour. A program survives a pause of this command
     /// or its node for half of this time
     #[arg(long, value_name = "TIME", default_value = "5s")]
@@ -68,6 +79,12 @@ struct Claimant {
     /// Fail if the claim is taken or gets lost, instead of waiting as a standby
     #[arg(long)]
     no_wait: bool,
+    /// Fail after waiting this long for the claim. 0 is the same as --no-wait
+    #[arg(long, value_name = "TIME")]
+    timeout: Option<Time<0, { 365 * 86_400_000 }>>,
+    /// The exit code if the claim is taken, with --no-wait or --timeout. Choose one that the program never uses
+    #[arg(long, short = 'E', value_name = "CODE", default_value_t = 1)]
+    conflict_exit_code: u8,
     /// Print a JSON object for each message, as `tidings sub` does
     #[arg(long)]
     json: bool,
@@ -89,7 +106,35 @@ pub(crate) async fn claim(args: ClaimArgs) -> anyhow::Result<ExitCode> {
         () = second_signal => Ok(None),
     };
     printer.finish().await;
-    Ok(outcome?.unwrap_or(signal_code))
+    match outcome {
+        Err(error) if Ended::has_code(&error, "taken") || error.is::<TimedOut>() => {
+            output::write_stderr(format_args!("error: {error:#}"));
+            Ok(args.claimant.conflict_exit_code.into())
+        }
+        outcome => Ok(outcome?.unwrap_or(signal_code)),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the claim has not become free within --timeout")]
+struct TimedOut;
+
+/// No token of a topic is empty, so the dot of a hidden file is escaped, as the MCP tool `claim` does.
+pub(super) fn claimed_topic(name: &str) -> Result<Topic, TopicError> {
+    let escaped = ["", "file."].into_iter().find_map(|prefix| {
+        let rest = name.strip_prefix(prefix)?.strip_prefix('.')?;
+        rest.starts_with(|first| !matches!(first, '.' | '/'))
+            .then(|| format!("{prefix}%2E{rest}"))
+    });
+    Topic::parse(escaped.as_deref().unwrap_or(name))
+}
+
+/// Returns none if the deadline passes first.
+async fn within<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, work).await.ok(),
+        None => Some(work.await),
+    }
 }
 
 /// The program's exit code, or none if a signal has ended the command while no program had the claim.
@@ -107,13 +152,15 @@ impl Claimant {
             topic, min_nodes, ..
         } = self;
         let ttl = self.ttl.get();
-        let waits = !self.no_wait;
+        let timeout = self.timeout.map(|time| time.get());
+        let waits = !self.no_wait && timeout != Some(Duration::ZERO);
+        let new_deadline = || Some(Instant::now() + timeout.filter(|_| waits)?);
+        let mut deadline = new_deadline();
         let options = format!(
             "ttl={}ms,min_nodes={min_nodes},wait={waits}",
             ttl.as_millis()
         );
-        let subject = format!("$TIDINGS.claim.{options}.{topic}").parse()?;
-        let join = async |client: &mut Client| lease::join_line(client, &subject).await;
+        let join = async |client: &mut Client| lease::join_line(client, &options, topic).await;
         loop {
             let connecting = async {
                 match waits {
@@ -121,15 +168,31 @@ impl Claimant {
                     false => failover.connect_once(&join).await,
                 }
             };
-            let Some(connected) = stop.run_until_cancelled(connecting).await else {
+            let Some(connected) = stop.run_until_cancelled(within(deadline, connecting)).await
+            else {
                 return Ok(None);
             };
-            let (server, mut client, joined_at) = connected?;
+            let (server, mut client, joined_at) =
+                connected.context("no node has taken the claim within --timeout")??;
             if waits {
                 output::write_stderr(format_args!("waiting for {topic} at {server}"));
             }
             let mut lease = Lease::new(&mut client, ttl, joined_at);
-            let outcome = self.take_turn(&mut lease, printer, stop).await;
+            let on_wait =
+                |reason: &str| output::write_stderr(format_args!("waiting for {topic}: {reason}"));
+            let outcome = match stop
+                .run_until_cancelled(within(deadline, lease.held(on_wait)))
+                .await
+            {
+                None => Ok(None),
+                Some(None) => Err(TimedOut.into()),
+                Some(Some(Err(error))) => Err(error),
+                Some(Some(Ok(fence))) => {
+                    let outcome = self.hold(fence, &mut lease, printer, stop).await;
+                    deadline = new_deadline();
+                    outcome
+                }
+            };
             lease.release().await;
             match outcome {
                 Err(error) if waits && Ended::may_pass(&error) => failover.leave(&server, &client),
@@ -140,26 +203,31 @@ impl Claimant {
         }
     }
 
-    /// Waits for the claim and uses it. No program runs when this returns.
-    async fn take_turn(
+    /// Uses the claim. No program runs when this returns.
+    async fn hold(
         &self,
+        fence: u64,
         lease: &mut Lease<'_>,
         printer: &mut Printer,
         stop: &CancellationToken,
     ) -> Outcome {
         let topic = &self.topic;
-        let Some(fence) = stop.run_until_cancelled(lease.held()).await.transpose()? else {
-            return Ok(None);
-        };
         output::write_stderr(format_args!(
             "holding {topic} with the fencing number {fence}"
         ));
         let report_loss = |error: &anyhow::Error| {
             output::write_stderr(format_args!("lost {topic}: {error:#}"));
         };
-        if let Some(command) = &self.run {
-            let program = Program::start(command, topic, fence, lease)?;
-            return program.supervise(lease, stop, report_loss).await.map(Some);
+        let words = match &self.run {
+            Some(command) => ["sh", "-c", command].map(OsString::from).into(),
+            None => self.program.clone(),
+        };
+        if !words.is_empty() {
+            let program = Program::start(&words, topic, fence, lease)?;
+            return program
+                .supervise(lease, stop, self.stop_timeout.get(), report_loss)
+                .await
+                .map(Some);
         }
         loop {
             tokio::select! {

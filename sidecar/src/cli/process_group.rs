@@ -1,26 +1,31 @@
-//! Runs a program in a process group of its own, so that Ctrl-C does not interrupt it, and so that it
-//! can be killed together with its children. Children that start another group are out of reach.
+//! Runs a program in a [session] of its own, so that Ctrl-C does not interrupt it, and so that it can be
+//! ended together with its children.
+
+mod session;
 
 use std::io::{self, PipeWriter, Write};
 use std::os::fd::OwnedFd;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::Signal;
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// A running program. If this is dropped before the program has exited, the whole group is killed.
+use self::session::{KILL_SCRIPT, Session};
+
+/// A running program. If this is dropped before the program has exited, all its processes are killed.
 pub(crate) struct ProcessGroup {
     pub(crate) leader: Child,
+    session: Session,
     watchdog: Option<Watchdog>,
 }
 
-/// A group that is killed at a deadline, even if this process is frozen. It is also killed when this
+/// A program that is killed at a deadline, even if this process is frozen. It is also killed when this
 /// value is dropped or this process dies, whether or not its leader has exited.
 pub(crate) struct LeasedGroup {
     pub(crate) leader: Child,
-    id: Option<u32>,
+    session: Session,
     timer: Option<Timer>,
     watchdog: Watchdog,
 }
@@ -33,7 +38,7 @@ struct Timer {
     _sleep: Child,
 }
 
-/// A shell that reads the id of a group. When its input ends, it kills that group and then its own.
+/// A shell that reads the id of a session. When its input ends, it kills that session and then its own group.
 /// The system closes the pipe however this process dies.
 struct Watchdog {
     /// Declared first, so that a drop kills the shell before its input ends.
@@ -43,8 +48,10 @@ struct Watchdog {
 
 impl ProcessGroup {
     pub(crate) fn spawn(command: &mut Command) -> io::Result<Self> {
+        let (session, leader) = Session::spawn(command)?;
         Ok(Self {
-            leader: command.process_group(OWN_GROUP).spawn()?,
+            leader,
+            session,
             watchdog: None,
         })
     }
@@ -53,7 +60,7 @@ impl ProcessGroup {
     pub(crate) fn spawn_watched(command: &mut Command) -> io::Result<Self> {
         let mut watchdog = Watchdog::spawn(Stdio::null(), OWN_GROUP)?;
         let mut group = Self::spawn(command)?;
-        watchdog.watch(group.leader.id())?;
+        watchdog.watch(group.session)?;
         group.watchdog = Some(watchdog);
         Ok(group)
     }
@@ -64,7 +71,7 @@ impl ProcessGroup {
         mut self,
         stop: impl Future<Output = ()>,
     ) -> io::Result<ExitStatus> {
-        let group = self.leader.id();
+        let session = self.session;
         let overdue = async {
             stop.await;
             sleep(Duration::from_secs(1)).await;
@@ -73,18 +80,38 @@ impl ProcessGroup {
             _ = self.leader.wait() => {}
             () = overdue => {
                 // A wrapper such as `npx` may exit before its children have cleaned up.
-                signal_group(group, Signal::TERM);
+                session.signal(Signal::TERM);
                 sleep(Duration::from_secs(2)).await;
             }
         }
-        signal_group(group, Signal::KILL);
+        session.signal(Signal::KILL);
+        self.leader.wait().await
+    }
+
+    /// Waits for the program to exit. If `stop` is done first, all its processes get SIGTERM, and SIGKILL
+    /// after the time that `stop` returns.
+    pub(crate) async fn wait_or_stop(
+        &mut self,
+        stop: impl Future<Output = Duration>,
+    ) -> io::Result<ExitStatus> {
+        let time = tokio::select! {
+            status = self.leader.wait() => return status,
+            time = stop => time,
+        };
+        if !time.is_zero() {
+            self.session.signal(Signal::TERM);
+            let _ = timeout(time, all_exited(&mut self.leader, self.session)).await;
+        }
+        self.session.signal(Signal::KILL);
         self.leader.wait().await
     }
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        signal_group(self.leader.id(), Signal::KILL);
+        if self.leader.id().is_some() {
+            self.session.signal(Signal::KILL);
+        }
     }
 }
 
@@ -93,23 +120,23 @@ impl LeasedGroup {
     /// has been killed.
     pub(crate) fn spawn(command: &mut Command, lock: OwnedFd) -> io::Result<Self> {
         let watchdog = Watchdog::spawn(lock.into(), OWN_GROUP)?;
-        let leader = command.process_group(OWN_GROUP).spawn()?;
+        let (session, leader) = Session::spawn(command)?;
         let mut group = Self {
-            id: leader.id(),
             leader,
+            session,
             timer: None,
             watchdog,
         };
-        group.watchdog.watch(group.id)?;
+        group.watchdog.watch(session)?;
         Ok(group)
     }
 
     /// Sets the deadline. The former one applies until the new timer runs.
     pub(crate) fn kill_at(&mut self, deadline: Instant) -> io::Result<()> {
-        // A timer dies with the first watchdog, so it cannot hit a later group that has the same id.
-        let watchdogs = Pid::as_raw(pid(self.watchdog.shell.id()));
+        // A timer dies with the first watchdog, so it cannot hit a later session that has the same id.
+        let watchdogs = self.watchdog.shell.id().map_or(OWN_GROUP, u32::cast_signed);
         let mut watchdog = Watchdog::spawn(Stdio::null(), watchdogs)?;
-        watchdog.watch(self.id)?;
+        watchdog.watch(self.session)?;
         let time_left = deadline.saturating_duration_since(Instant::now());
         let sleep = Command::new("sleep")
             .arg(format!("{:.3}", time_left.as_secs_f64()))
@@ -125,54 +152,46 @@ impl LeasedGroup {
     }
 
     pub(crate) fn terminate(&self) {
-        signal_group(self.id, Signal::TERM);
+        self.session.signal(Signal::TERM);
     }
 
-    /// Waits for the whole group to exit, and kills what is left of it at the deadline.
+    /// Waits until all processes have exited. Cancelling the call loses nothing.
+    pub(crate) async fn ended(&mut self) {
+        all_exited(&mut self.leader, self.session).await;
+    }
+
+    /// Waits for all processes to exit, and kills the remaining ones at the deadline.
     pub(crate) async fn end_by(mut self, deadline: Instant) -> io::Result<ExitStatus> {
-        let all_have_exited = async {
-            let _ = self.leader.wait().await;
-            while pid(self.id).is_some_and(|group| test_kill_process_group(group).is_ok()) {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let _ = timeout_at(deadline, all_have_exited).await;
-        signal_group(self.id.take(), Signal::KILL);
+        let _ = timeout_at(deadline, self.ended()).await;
+        self.session.signal(Signal::KILL);
         self.leader.wait().await
     }
 }
 
 impl Drop for LeasedGroup {
     fn drop(&mut self) {
-        signal_group(self.id, Signal::KILL);
+        self.session.signal(Signal::KILL);
     }
 }
 
-fn pid(id: Option<u32>) -> Option<Pid> {
-    Pid::from_raw(id?.try_into().ok()?)
-}
-
-fn signal_group(leader: Option<u32>, signal: Signal) {
-    if let Some(leader) = pid(leader) {
-        // The group may have ended just now.
-        let _ = kill_process_group(leader, signal);
-    }
+async fn all_exited(leader: &mut Child, session: Session) {
+    let _ = leader.wait().await;
+    session.ended().await;
 }
 
 impl Watchdog {
-    fn watch(&mut self, group: Option<u32>) -> io::Result<()> {
-        group.map_or(Ok(()), |id| {
-            self.input.write_all(format!("{id}\n").as_bytes())
-        })
+    fn watch(&mut self, Session(id): Session) -> io::Result<()> {
+        self.input
+            .write_all(format!("{}\n", id.as_raw_nonzero()).as_bytes())
     }
 
     /// The shell never writes to `kept_open`. It must not run in the group of this process, because it
     /// has to survive a signal to that whole group.
     fn spawn(kept_open: Stdio, in_group: i32) -> io::Result<Self> {
-        const SCRIPT: &str = r#"read -r group || exit; read -r end; kill -KILL "-$group" 0"#;
+        let script = format!("read -r session || exit; read -r end; {KILL_SCRIPT}; kill -KILL 0");
         let (reader, input) = io::pipe()?;
         let shell = Command::new("sh")
-            .args(["-c", SCRIPT])
+            .args(["-c", &script])
             .stdin(reader)
             .stdout(kept_open)
             .stderr(Stdio::null())

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use serde_json::Value;
-use tidings::{Message, Pattern};
+use tidings::{Message, Topic};
 use tidings_servers::api::{ClaimEnd, ClaimNotice};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -24,7 +24,13 @@ pub(super) struct Lease<'a> {
 }
 
 pub(super) enum Event {
-    Held { fence: u64 },
+    Held {
+        fence: u64,
+    },
+    /// The standby waits for this reason, and not for a holder.
+    Waiting {
+        reason: String,
+    },
     Renewed,
     Message(Message),
 }
@@ -37,7 +43,8 @@ pub(super) struct Ended(ClaimEnd);
 impl Ended {
     /// Whether the node has ended the claim for a reason that does not rule out another attempt.
     pub(super) fn may_pass(error: &anyhow::Error) -> bool {
-        const CODES: [&str; 5] = [
+        const CODES: [&str; 6] = [
+            "forced",
             "expired",
             "superseded",
             "too_few_nodes",
@@ -47,15 +54,31 @@ impl Ended {
         let ended = error.downcast_ref();
         ended.is_some_and(|Self(end)| CODES.contains(&end.code.as_str()))
     }
+
+    pub(super) fn has_code(error: &anyhow::Error, code: &str) -> bool {
+        error
+            .downcast_ref()
+            .is_some_and(|Self(end)| end.code == code)
+    }
 }
 
-/// Subscribes to the subject of a claim, and returns when its first TTL began.
-pub(super) async fn join_line(client: &mut Client, subject: &Pattern) -> anyhow::Result<Instant> {
+/// Subscribes to the subject of a claim with these options, and returns when its first TTL began.
+pub(super) async fn join_line(
+    client: &mut Client,
+    options: &str,
+    topic: &Topic,
+) -> anyhow::Result<Instant> {
     client.require("claims")?;
+    let explain = if client.explains_claims() {
+        ",explain=true"
+    } else {
+        ""
+    };
+    let subject = format!("$TIDINGS.claim.{options}{explain}.{topic}").parse()?;
     // The time for authentication must not count towards the TTL.
     client.flush().await?;
     let joined_at = Instant::now();
-    client.subscribe(subject, None).await?;
+    client.subscribe(&subject, None).await?;
     client.flush().await?;
     // A draining node has to fail here, so that the next node is tried.
     match client.early.front().cloned().map(event_of) {
@@ -90,10 +113,12 @@ impl<'a> Lease<'a> {
     }
 
     /// Waits until the claim is held, and returns the fencing number.
-    pub(super) async fn held(&mut self) -> anyhow::Result<u64> {
+    pub(super) async fn held(&mut self, on_wait: impl Fn(&str)) -> anyhow::Result<u64> {
         loop {
-            if let Event::Held { fence } = self.next().await? {
-                return Ok(fence);
+            match self.next().await? {
+                Event::Held { fence } => return Ok(fence),
+                Event::Waiting { reason } => on_wait(&reason),
+                Event::Renewed | Event::Message(_) => {}
             }
         }
     }
@@ -152,11 +177,15 @@ fn event_of(message: Message) -> anyhow::Result<Option<Event>> {
     const MALFORMED: &str = "cannot parse the node's notice";
     let notice: Value = serde_json::from_slice(&message.payload).context(MALFORMED)?;
     // Newer nodes may send other events. `extended` concerns only clients that publish.
-    if !matches!(notice["event"].as_str(), Some("held" | "refused" | "lost")) {
+    if !matches!(
+        notice["event"].as_str(),
+        Some("held" | "waiting" | "refused" | "lost")
+    ) {
         return Ok(None);
     }
     match serde_json::from_value(notice).context(MALFORMED)? {
         ClaimNotice::Held { fence } => Ok(Some(Event::Held { fence })),
+        ClaimNotice::Waiting { reason, .. } => Ok(Some(Event::Waiting { reason })),
         ClaimNotice::Refused(end) | ClaimNotice::Lost(end) => Err(Ended(end).into()),
         _ => Ok(None),
     }

@@ -1,8 +1,9 @@
-//! Runs a holder's program, and ends it within the claim's safe time.
+//! Runs a holder's program. The claim is renewed until the program has ended, also while it stops.
 //!
-//! Counted from the last confirmed renewal, the program gets SIGTERM after 70 % of the TTL, and SIGKILL
-//! after 90 %. The rest allows for late timers and for clocks that run at different rates.
+//! Without renewals, the program gets SIGTERM after 70 % of the TTL, and SIGKILL after 90 %. The rest allows
+//! for late timers and for clocks that run at different rates.
 
+use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
@@ -11,27 +12,28 @@ use anyhow::Context;
 use tidings::Topic;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::lease::{Ended, Event, Lease};
 use crate::cli::process_group::LeasedGroup;
 
-/// Dropping it kills the program's whole group.
+/// Dropping it kills all processes of the program.
 pub(super) struct Program(LeasedGroup);
 
 impl Program {
     /// Starts a shell that waits for a line before it runs the command. So the command never runs
     /// unwatched, at whatever moment this process is killed or frozen.
     pub(super) fn start(
-        command: &str,
+        words: &[OsString],
         topic: &Topic,
         fence: u64,
         lease: &Lease<'_>,
     ) -> anyhow::Result<Self> {
         let mut shell = Command::new("sh");
         shell
-            .args(["-c", r#"read -r _ && exec sh -c "$1""#, "sh", command])
+            .args(["-c", r#"read -r _ && exec "$@""#, "sh"])
+            .args(words)
             .env("TIDINGS_TOPIC", topic.as_str())
             .env("TIDINGS_FENCE", fence.to_string())
             .stdin(Stdio::piped());
@@ -39,26 +41,37 @@ impl Program {
         Ok(Self(group.context("cannot run sh")?))
     }
 
-    /// Runs the program until it exits, the claim is lost or `stop` is cancelled. Returns only when the
-    /// whole group has ended.
+    /// Runs the program until it exits, the claim is lost or `stop` is cancelled. Returns only when all
+    /// its processes have ended, for which they have at most `stop_timeout`.
     pub(super) async fn supervise(
         mut self,
         lease: &mut Lease<'_>,
         stop: &CancellationToken,
+        stop_timeout: Duration,
         on_loss: impl FnOnce(&anyhow::Error),
     ) -> anyhow::Result<ExitCode> {
         lease.margin = lease.ttl * 3 / 10;
         let held = stop.run_until_cancelled(self.run(lease)).await;
         self.0.terminate();
-        let grace = match &held {
-            Some(Err(error)) if !error.is::<Ended>() && lease.check().is_ok() => {
-                GRACE_WITHOUT_CONNECTION
-            }
-            _ => GRACE_MAX,
+        let mut deadline = Instant::now() + stop_timeout;
+        let held = held.transpose();
+        // A loss from now on only shortens the time to stop, because the program has done its work or is to end.
+        let late_loss = match held {
+            Ok(_) => timeout_at(deadline, self.wait_for_end(lease))
+                .await
+                .ok()
+                .and_then(Result::err),
+            Err(_) => None,
         };
-        let held = held.transpose().inspect_err(on_loss);
-        let deadline = kill_time(lease).min(Instant::now() + grace);
-        let status = self.0.end_by(deadline).await?;
+        if let Some(error) = held.as_ref().err().or(late_loss.as_ref()) {
+            on_loss(error);
+            if !error.is::<Ended>() && lease.check().is_ok() {
+                deadline = deadline.min(Instant::now() + GRACE_WITHOUT_CONNECTION);
+            } else if Ended::has_code(error, "forced") {
+                deadline = deadline.min(Instant::now() + GRACE_WHEN_FORCED);
+            }
+        }
+        let status = self.0.end_by(deadline.min(kill_time(lease))).await?;
         held?;
         let code = status.code().or(status.signal().map(|signal| 128 + signal));
         let code = code.and_then(|code| u8::try_from(code).ok());
@@ -78,12 +91,25 @@ impl Program {
                     // The timer may have killed the program while this process was frozen.
                     return status?.signal().map_or(Ok(()), |_| lease.check());
                 }
-                event = lease.next() => {
-                    if let Event::Renewed = event? {
-                        self.extend(lease)?;
-                    }
-                }
+                event = lease.next() => self.follow(&event?, lease)?,
             }
+        }
+    }
+
+    async fn wait_for_end(&mut self, lease: &mut Lease<'_>) -> anyhow::Result<()> {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.0.ended() => return Ok(()),
+                event = lease.next() => self.follow(&event?, lease)?,
+            }
+        }
+    }
+
+    fn follow(&mut self, event: &Event, lease: &Lease<'_>) -> anyhow::Result<()> {
+        match event {
+            Event::Renewed => self.extend(lease),
+            _ => Ok(()),
         }
     }
 
@@ -98,8 +124,8 @@ fn kill_time(lease: &Lease<'_>) -> Instant {
     lease.safe_until() - lease.ttl / 10
 }
 
-/// With a long TTL, a program that ignores SIGTERM would otherwise delay its successor for that long.
-const GRACE_MAX: Duration = Duration::from_secs(10);
 /// A successor may not wait for the TTL once the connection has ended: a proxy may have closed both of
 /// its sides, or the only node may restart and forget the holder.
 const GRACE_WITHOUT_CONNECTION: Duration = Duration::from_millis(100);
+/// The successor starts 5 s after a forced release.
+const GRACE_WHEN_FORCED: Duration = Duration::from_millis(4_500);

@@ -61,6 +61,8 @@ pub(super) struct Info {
     tidings_senders: bool,
     tidings_sub_metadata: bool,
     tidings_claims: bool,
+    #[serde(default)]
+    tidings_claim_waits: bool,
     pub(super) tidings_owner: Option<Owner>,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
@@ -231,6 +233,10 @@ impl Client {
             "this server is not a Tidings node, or is too old for {feature}: upgrade it, or connect to another address"
         );
         Ok(())
+    }
+
+    pub(crate) fn explains_claims(&self) -> bool {
+        self.info.tidings_claim_waits
     }
 
     /// Returns a handle that keeps the connection open, even in another process.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, value_parser};
-use tidings::jobs::RetryDelay;
+use tidings::jobs::{RetryDelay, StopTimeout};
 use tidings::{Message, Pattern, Topic};
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +27,8 @@ use crate::cli::{output, signals};
 ///
 /// The command waits for a node that does not answer. If it loses its connection, it kills its
 /// programs, because their jobs go to other workers, and connects again, there or at another node
-/// of the cluster. It also kills a program whose job is cancelled or has missed its deadline.
+/// of the cluster. It also kills a program whose job is cancelled or has missed its deadline. The program
+/// of a serial job first gets SIGTERM, also when its node stops, and keeps its key until it has ended.
 ///
 /// After SIGTERM or Ctrl-C the command takes no new jobs, finishes those that it has begun, and
 /// exits. A second signal kills the programs, and their attempts fail. If the command itself is
@@ -50,6 +51,10 @@ pub(crate) struct WorkArgs {
     /// count no failure. The last line of its output may name another time, such as `90` or `5m`
     #[arg(long, value_name = "TIME", requires = "run")]
     retry_after: Option<RetryDelay>,
+    /// How long a serial job that is stopped keeps its key. Its program is killed after nine tenths of
+    /// this time [default: 20s]
+    #[arg(long, value_name = "TIME", requires = "run")]
+    stop_timeout: Option<StopTimeout>,
     /// How many programs may run at a time, up to 256
     #[arg(long, value_name = "N", default_value_t = 1, requires = "run", value_parser = value_parser!(u16).range(1..=256))]
     parallel: u16,
@@ -71,6 +76,7 @@ struct Worker {
     command: Option<Arc<str>>,
     streams_output: bool,
     retry_after: Option<RetryDelay>,
+    stop_timeout: Option<StopTimeout>,
     as_json: bool,
     /// How many more attempts it makes, if that is limited.
     attempts_left: Option<u32>,
@@ -83,6 +89,7 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
         command: args.run.map(Into::into),
         streams_output: args.stream,
         retry_after: args.retry_after,
+        stop_timeout: args.stop_timeout,
         as_json: args.json,
         attempts_left: args.count,
     };
@@ -111,6 +118,10 @@ impl Worker {
         if self.command.is_some() {
             let stops = Pattern::parse("$TIDINGS.job.stops")?;
             client.subscribe(&stops, None).await?;
+        }
+        if let Some(time) = self.stop_timeout {
+            let subject = format!("$TIDINGS.job.stop_timeout.{}ms", time.get().as_millis());
+            client.subscribe(&subject.parse()?, None).await?;
         }
         client.subscribe(&self.subject, None).await?;
         if self.attempts_left.is_some() {

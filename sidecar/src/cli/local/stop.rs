@@ -1,9 +1,11 @@
+use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::node::{CHECK_INTERVAL, LocalArgs};
@@ -13,6 +15,7 @@ use crate::cli::run::background::Background;
 /// Stop the node in the background, and return once it has ended
 ///
 /// In a cluster, the node first hands its jobs over. Otherwise they wait on the disk for its next start.
+/// The command repeats the warnings that the node logs meanwhile, which say what work it has cut.
 #[derive(Debug, Args)]
 pub(crate) struct StopArgs {
     #[command(flatten)]
@@ -26,8 +29,16 @@ pub(crate) async fn stop(args: &StopArgs) -> anyhow::Result<()> {
         node.background.claim()?;
     }
     if node.background.is_claimed() {
+        let log = node.background.log_path();
+        let logged = fs::metadata(&log).map_or(0, |log| log.len() as usize);
         let ended = timeout(STOP_MAX, terminate(&node.background)).await;
         ended.context("the node has not ended yet; a second `tidings stop` ends it at once")??;
+        let log = fs::read(&log).unwrap_or_default();
+        // The log is shorter if the node has moved its content to the older file.
+        let new_lines = String::from_utf8_lossy(log.get(logged..).unwrap_or(&log));
+        for warning in new_lines.lines().filter_map(warning_in) {
+            output::write_stderr(format_args!("warning: {warning}"));
+        }
         return output::write_stdout(format!(
             "Stopped the node in {}.\n",
             node.place.dir.display()
@@ -46,6 +57,17 @@ pub(crate) async fn stop(args: &StopArgs) -> anyhow::Result<()> {
         );
     }
     output::write_stdout("No node is running.\n")
+}
+
+/// Returns the text of a warning, from a line of the log in either format.
+fn warning_in(line: &str) -> Option<String> {
+    match serde_json::from_str::<Value>(line) {
+        Ok(entry) => entry["message"]
+            .as_str()
+            .filter(|_| entry["level"] == "WARN")
+            .map(Into::into),
+        Err(_) => Some(line.split_once(" WARN ")?.1.split_once(": ")?.1.into()),
+    }
 }
 
 /// Ends the node that has the directory, and not one that a client starts right afterwards.

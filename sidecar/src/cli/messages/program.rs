@@ -1,5 +1,6 @@
 //! Runs a shell command for a message. The message never becomes a part of the command's text.
 
+use std::future::pending;
 use std::io;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -78,23 +79,25 @@ pub(crate) async fn run(
     variables: &[(&str, &str)],
 ) -> ProgramResult {
     let program = ProcessGroup::spawn(&mut shell(command, message, variables));
-    finish(program, &message.payload, |_| {}, |_| {})
+    finish(program, &message.payload, |_| {}, |_| {}, pending())
         .await?
         .into_result()
 }
 
 /// Like [`run`], but passes the program's output and its standard error on as they arrive. The
 /// program does not outlive this process, because its job would then run twice at the same time.
+/// When `stop` is done, the program has the time that it returns to end.
 pub(crate) async fn run_observed(
     command: &str,
     message: &Message,
     variables: &[(&str, &str)],
     on_stdout: impl FnMut(&[u8]),
     on_stderr: impl FnMut(&[u8]),
+    stop: impl Future<Output = Duration>,
 ) -> Result<Exit, String> {
     let mut command = shell(command, message, variables);
     let program = ProcessGroup::spawn_watched(command.stderr(Stdio::piped()));
-    finish(program, &message.payload, on_stdout, on_stderr).await
+    finish(program, &message.payload, on_stdout, on_stderr, stop).await
 }
 
 fn shell(command: &str, message: &Message, variables: &[(&str, &str)]) -> Command {
@@ -118,6 +121,7 @@ async fn finish(
     payload: &[u8],
     on_stdout: impl FnMut(&[u8]),
     on_stderr: impl FnMut(&[u8]),
+    stop: impl Future<Output = Duration>,
 ) -> Result<Exit, String> {
     let mut program = program.map_err(|error| format!("cannot run sh: {error}"))?;
     let forwarding = forward(program.leader.stderr.take(), on_stderr);
@@ -133,9 +137,10 @@ async fn finish(
         let mut serving = pin!(async {
             tokio::join!(read(output, &mut bytes, on_stdout), writing, forwarding).0
         });
+        let mut ended = pin!(program.wait_or_stop(stop));
         let (status, read) = tokio::select! {
-            read = &mut serving => (program.leader.wait().await, read),
-            status = program.leader.wait() => {
+            read = &mut serving => (ended.await, read),
+            status = &mut ended => {
                 // A child in the background may keep the pipes open for ever.
                 let rest = timeout(LAST_OUTPUT_MAX, serving).await;
                 (status, rest.unwrap_or(Ok(())))

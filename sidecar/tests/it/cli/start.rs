@@ -303,3 +303,17 @@ fn node_that_waits_for_a_tls_handshake_is_recognised() {
     assert_eq!(user.status()["outdated"], false);
     said(user.tidings(&["nodes"]).env("TIDINGS_SERVER", &user.client));
 }
+
+#[test]
+fn stop_says_what_work_it_cuts() {
+    let user = User::new();
+    user.start();
+    let holder =
+        Running::start(user.tidings(&["claim", "planner", "--ttl=10m", "--server", &user.client]));
+    holder.says("holding");
+    let output = said(&mut user.tidings(&["stop"]));
+    assert!(
+        output.contains("warning: the node has cut work (running jobs: 0, held claims: 1)"),
+        "{output}"
+    );
+}

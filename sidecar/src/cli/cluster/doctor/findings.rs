@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use tidings::claims::WaitCode;
 use tidings::monitoring::{LinkPath, OpenPorts, SOCKET_BUFFER_BYTES};
-use tidings_servers::api::{CertificateAnswer, CheckupAnswer};
+use tidings_servers::api::{CertificateAnswer, CheckupAnswer, WaitingClaimAnswer};
 
 use super::finding::{Finding, fine, list};
 use super::reachability::{is_refused_as_revoked, reachability};
@@ -16,7 +17,9 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     else {
         let remedy = "To form a cluster, run `tidings init` here and `tidings join` elsewhere.";
         let alone = fine("certificate", "The node has none, so it runs alone.").advise(remedy);
-        let others = limits(checkup).chain(storage(checkup));
+        let others = limits(checkup)
+            .chain(storage(checkup))
+            .chain(claims(checkup));
         return [alone].into_iter().chain(others).collect();
     };
     // A limit comes first, because it can be the cause of a lost peer.
@@ -33,6 +36,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(authority(checkup));
     findings.extend(storage(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
+    findings.extend(claims(checkup));
     findings
 }
 
@@ -311,6 +315,27 @@ fn job_copies(lacking: u64) -> Option<Finding> {
     let remedy = "If this lasts, start another node, or check the limits and `takes_copies` in \
                   `[jobs]` on the others. Keep this node and its data until then.";
     (lacking > 0).then(|| fine("jobs", fact).advise(remedy))
+}
+
+fn claims(checkup: &CheckupAnswer) -> impl Iterator<Item = Finding> {
+    checkup.waiting_claims.iter().map(|claim| {
+        let WaitingClaimAnswer {
+            scope, topic, wait, ..
+        } = claim;
+        let reason = wait.describe(checkup.now_unix.saturating_mul(1_000));
+        let remedy = match wait.code {
+            WaitCode::HolderDown => {
+                "If that claimant has certainly stopped, `tidings claims --release` ends the wait."
+            }
+            WaitCode::Starting | WaitCode::NewNodes => "The wait ends by itself.",
+            _ => "Look for missing nodes and links with `tidings nodes` on the standby's node.",
+        };
+        fine(
+            "claims",
+            format!("{topic} in the scope {scope} has no holder: {reason}."),
+        )
+        .advise(remedy)
+    })
 }
 
 /// Ethernet carries 1,472 bytes, and usual VPNs more than this.

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
-use tidings::jobs::{RetryDelay, StopReason};
+use tidings::jobs::{RetryDelay, StopReason, StopTimeout};
 use tidings::{Headers, Message, Topic};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -93,6 +94,9 @@ impl Attempts {
     pub(super) fn start(&mut self, command: Arc<str>, job: Message, reply_to: Topic) {
         let header = |name| job.headers.get(name).unwrap_or_default().to_owned();
         let (id, number) = (header("Tidings-Job"), header("Tidings-Attempt"));
+        // The rest allows for the way of the notice, so that the program has ended when the node frees its key.
+        let stop_time = header("Tidings-Stop-Timeout").parse::<StopTimeout>();
+        let stop_time = stop_time.map_or(Duration::ZERO, |time| time.get() * 9 / 10);
         let stop = CancellationToken::new();
         let attempt = Attempt {
             id: id.clone(),
@@ -117,22 +121,26 @@ impl Attempts {
                 }
             };
             let on_stdout = |bytes: &[u8]| write(bytes, false);
-            let result = stop
-                .run_until_cancelled(run(
-                    &command,
-                    &job,
-                    &variables,
-                    retry_after,
-                    on_stdout,
-                    report,
-                ))
-                .await;
+            let stopped = async {
+                stop.cancelled().await;
+                stop_time
+            };
+            let outcome = run(
+                &command,
+                &job,
+                &variables,
+                retry_after,
+                on_stdout,
+                report,
+                stopped,
+            )
+            .await;
             write(&[], true);
-            (reply_to, result)
+            (reply_to, (!stop.is_cancelled()).then_some(outcome))
         });
     }
 
-    /// Kills the program that a notice on `$TIDINGS.job.stops` is about.
+    /// Ends the program that a notice on `$TIDINGS.job.stops` is about.
     pub(super) fn stop(&mut self, notice: &[u8]) {
         let Ok(StopNotice {
             id,
@@ -261,6 +269,7 @@ async fn run(
     retry_after: Option<RetryDelay>,
     on_stdout: impl FnMut(&[u8]),
     report: impl Fn(Bytes),
+    stop: impl Future<Output = Duration>,
 ) -> Outcome {
     // Progress bars end their lines with a carriage return.
     let is_line_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
@@ -276,7 +285,7 @@ async fn run(
             report(Bytes::copy_from_slice(line.unwrap_or_default()));
         }
     };
-    let result = program::run_observed(command, job, variables, on_stdout, on_stderr).await;
+    let result = program::run_observed(command, job, variables, on_stdout, on_stderr, stop).await;
     if let (Ok(exit), Some(default)) = (&result, retry_after)
         && exit.status.code() == Some(TEMPORARY_FAILURE)
     {

@@ -25,7 +25,7 @@ fn started(command: Command, line: &str) -> Running {
     running
 }
 
-/// A program whose child ignores SIGTERM, and locks a file for as long as it lives.
+/// A program whose child has a process group of its own, ignores SIGTERM, and locks a file for as long as it lives.
 struct Stubborn(TempDir);
 
 impl Stubborn {
@@ -33,7 +33,7 @@ impl Stubborn {
         let directory = tempfile::tempdir().unwrap();
         let lock = path(&directory, "lock");
         let program = format!(
-            "(trap '' TERM; flock 9; echo began $TIDINGS_FENCE >&2; exec sleep 120) 9>{lock} & wait"
+            r#"timeout 120 sh -c 'trap "" TERM; flock 9; echo began $TIDINGS_FENCE >&2; exec sleep 120' 9>{lock} & wait"#
         );
         let holder = Running::start(claim(&node.client, &[ttl, "--run", &program]));
         (Self(directory), holder)
@@ -105,6 +105,73 @@ fn stopped_holder_keeps_the_claim_until_its_whole_group_has_ended() {
     assert_eq!(standby.end().0, Some(0));
     assert_eq!(fs::read_to_string(log).unwrap(), "ended\nfollowed\n");
     assert_eq!(holder.end().0, Some(143));
+}
+
+#[test]
+fn program_may_take_longer_than_the_ttl_to_stop_but_not_longer_than_its_stop_timeout() {
+    let node = Node::start(&[]);
+    let program = "trap 'sleep 6; exit 3' TERM; echo began >&2; while sleep 0.05; do :; done";
+    for (timeout, code) in [("--stop-timeout=1m", 3), ("--stop-timeout=10ms", 137)] {
+        let holder = started(
+            claim(&node.client, &[timeout, "--", "sh", "-c", program]),
+            "began",
+        );
+        holder.signal(Signal::TERM);
+        assert_eq!(holder.end().0, Some(code));
+    }
+}
+
+#[test]
+fn taken_claim_has_its_own_exit_code_and_arguments_stay_as_they_are() {
+    let node = Node::start(&[]);
+    let claim = |arguments: &[&str]| {
+        tidings(
+            &[
+                &[
+                    "claim",
+                    ".github/ci.yml",
+                    "--server",
+                    &node.client,
+                    LONG_TTL,
+                ],
+                arguments,
+            ]
+            .concat(),
+        )
+    };
+    let free = claim(&["--timeout=0", "--", "printf", "%s|", "a b", "$HOME"])
+        .output()
+        .unwrap();
+    assert_eq!(text(&free.stdout), "a b|$HOME|");
+    let _holder = started(claim(&[]), "holding %2Egithub/ci.yml");
+    for option in ["--no-wait", "--timeout=0", "--timeout=2s"] {
+        let taken = claim(&[option, "-E", "75", "--", "true"]).output().unwrap();
+        assert_eq!(taken.status.code(), Some(75), "{taken:?}");
+    }
+}
+
+#[test]
+fn claimant_list_and_doctor_say_why_a_claim_waits() {
+    const REASON: &str = "fewer than min_nodes nodes answer";
+    let node = Node::start(&[]);
+    let _standby = started(claim(&node.client, &["--ttl=1m", "--min-nodes=2"]), REASON);
+    until("the list has the reason", || {
+        printed(&["claims", "--http", &node.http]).ends_with(&format!("planner waits: {REASON}\n"))
+    });
+    assert!(printed(&["doctor", "--http", &node.http]).contains(REASON));
+}
+
+#[test]
+fn holder_whose_claim_an_operator_releases_joins_the_line_again() {
+    let node = Node::start(&[]);
+    let holder = started(claim(&node.client, &[LONG_TTL]), "holding");
+    let standby = started(claim(&node.client, &[LONG_TTL]), "waiting");
+    until("the claim is released", || {
+        printed(&["claims", "--release", "planner", "--http", &node.http]) == "Released planner.\n"
+    });
+    holder.says("lost planner: an operator");
+    holder.says("waiting");
+    standby.says("holding");
 }
 
 #[test]

@@ -125,9 +125,57 @@ fn cancellation_kills_the_program_and_a_signal_lets_it_finish() {
 }
 
 #[test]
+fn serial_job_keeps_its_key_while_its_program_stops_but_not_for_ever() {
+    let (node, directory) = (Node::start(&[]), tempfile::tempdir().unwrap());
+    let log = path(&directory, "log");
+    let work = |timeout| {
+        Running::start(job(
+            &node,
+            &["work", "a", "--run=sh", "--parallel=2", timeout],
+        ))
+    };
+    let submit = |script: &str| run(&node, &["submit", "a", script, "--serial=chat"]);
+    let worker = work("--stop-timeout=10m");
+    let slow = submit(&format!(
+        r#"timeout 120 sh -c 'trap "sleep 0.5; echo stopped >>{log}; exit" TERM; echo began >&2; sleep 120 & wait'; true"#
+    ));
+    let next = submit(&format!("echo followed >>{log}"));
+    worker.says("began");
+    run(&node, &["cancel", &slow]);
+    run(&node, &["wait", &next]);
+    assert_eq!(
+        std::fs::read_to_string(&log).unwrap(),
+        "stopped\nfollowed\n"
+    );
+
+    drop(worker);
+    let frozen = work("--stop-timeout=100ms");
+    let endless = submit("echo began >&2; sleep 120");
+    frozen.says("began");
+    frozen.signal(Signal::STOP);
+    run(&node, &["cancel", &endless]);
+    let next = submit("true");
+    until("the key is free", || {
+        json(&node, &["show", &next])["waits_for"].is_null()
+    });
+}
+
+#[test]
+fn stopping_node_lets_the_program_of_a_serial_job_stop_first() {
+    let node = Node::start(&[]);
+    let program = "trap 'sleep 0.5; echo stopped >&2; exit' TERM; echo began >&2; sleep 120 & wait";
+    let worker = Running::start(job(&node, &["work", "a", "--run", program]));
+    run(&node, &["submit", "a", "x", "--serial=chat"]);
+    worker.says("began");
+    node.running.signal(Signal::TERM);
+    node.running.says("running jobs: 1");
+    worker.says("stopped");
+}
+
+#[test]
 fn program_and_its_children_die_with_their_killed_worker() {
     let node = Node::start(&[]);
-    let program = "cat; trap '' TERM HUP; sleep 120 & echo began $$ $! >&2; wait";
+    let program = "cat; trap '' TERM HUP; timeout 120 sleep 120 & echo began $$ $! >&2; wait";
     let worker = Running::start(job(&node, &["work", "a", "--run", program]));
     run(&node, &["submit", "a", "x"]);
     let began = worker.says("began");
