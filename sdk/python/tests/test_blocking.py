@@ -161,3 +161,14 @@ def test_blocking_holder_reads_its_topic_until_it_loses_the_claim(tmp_path):
             assert [*claim] == []
         with pytest.raises(tidings.ClaimLostError), overlooked:
             pass
+
+
+def test_interrupted_call_does_not_leak_its_claim(agent, monkeypatch):
+    def interrupted_too_late(call):
+        call._outcome.get()
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(tidings.blocking._loop._Call, "wait", interrupted_too_late)
+        agent.claim("desk", ttl=3600)
+    agent.claim("desk", timeout=PATIENCE).release()

@@ -198,3 +198,17 @@ async def test_claims_pass_to_and_from_a_node_of_the_previous_release(mixed_serv
             async with agent.claim("mixed") as claim:
                 fences.append(claim.fence)
         assert fences[0] < fences[1] < fences[2]
+
+
+async def test_timeout_of_zero_takes_a_free_claim_on_a_hidden_file(servers):
+    async with tidings.connect(servers[0]) as agent, agent.claim(".github/ci.yml", ttl=LONG, timeout=0) as claim:
+        assert claim.topic == "%2Egithub/ci.yml"
+        with pytest.raises(tidings.TimeoutError):
+            await agent.claim(".github/ci.yml", timeout=0)
+
+
+async def test_standby_logs_why_it_waits(servers, caplog):
+    async with tidings.connect(servers[0]) as agent:
+        waiting = asyncio.create_task(agent.claim("quorum", ttl=60, min_nodes=3))
+        await until(lambda: "fewer than min_nodes" in caplog.text)
+        waiting.cancel()

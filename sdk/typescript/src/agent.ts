@@ -287,11 +287,11 @@ export class Agent implements AsyncDisposable {
 
   /**
    * Waits as `closed` does, and shuts down on SIGTERM or SIGINT: it takes no more jobs, gives back those that outlast
-   * the grace period, closes the agent and returns. Unless the program listens for that signal too, the process then
-   * has 3 s to end before it is made to exit.
+   * the grace period, and returns. The agent closes once the program has released its claims, or after `stopTimeout`.
+   * Unless the program listens for that signal too, the process then has 3 s to end before it is made to exit.
    */
   runForever(options: RunOptions = {}): Promise<void> {
-    return runUntilSignal(this, () => this.#runningJobs.finish(), options);
+    return runUntilSignal(this, this.#runningJobs, this.#claims, options);
   }
 
   [Symbol.asyncDispose](): Promise<void> {

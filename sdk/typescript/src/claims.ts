@@ -40,6 +40,7 @@ interface End {
 type Notice =
   | { event: "held"; fence: number }
   | { event: "extended"; ms: number }
+  | { event: "waiting"; reason: string }
   | ({ event: "lost" | "refused" } & End);
 
 const NOTICES = "$TIDINGS.claim";
@@ -181,10 +182,16 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     if (this.#isHandedOver) this.#finish(EXPIRED);
   }
 
-  /** @internal */
-  leave(end: End): void {
+  /** @internal Tells the program to stop, and returns whether a successor waits for that. */
+  stop(end: End): boolean {
     this.#lease.expireIfDue();
     this.#finish(end);
+    return this.#isHandedOver && this.keepsSuccessorWaiting;
+  }
+
+  /** @internal */
+  leave(end: End): void {
+    this.stop(end);
     if (this.#registry.subscribed.delete(this)) this.#registry.unsubscribe(this.#subscription);
   }
 
@@ -212,6 +219,7 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
 
   #onNotice(notice: Notice): void {
     if (notice.event === "extended") this.#registry.leases.extend(notice.ms);
+    if (notice.event === "waiting") errors.warn(`the claim on ${this.topic} waits: ${notice.reason}`);
     if (notice.event === "lost" || notice.event === "refused") this.#finish(notice);
     if (notice.event === "held" && this.#fence === 0) {
       this.#lease.isGranted = true;
@@ -251,6 +259,7 @@ export class Claims implements Observer {
   /** Resumes the calls that wait for the next connection. */
   readonly #waiting = new Set<() => void>();
   #isClosed = false;
+  #onReleased: (() => void) | undefined;
   #drainCount = 0;
   /** The subscriptions of released claims that wait for their drain. The node bounds their number. */
   readonly #unsent = new Set<nats.Subscription>();
@@ -263,25 +272,50 @@ export class Claims implements Observer {
     connection.link.observers.add(this);
   }
 
-  async take(topic: string, options: ClaimOptions): Promise<Claim> {
+  async take(name: string, options: ClaimOptions): Promise<Claim> {
+    if (options.timeout === 0) return this.#takeIfFree(name, options);
+    // No token of a topic is empty, so the dot of a hidden file is escaped, as the MCP tool `claim` does.
+    const topic = checked(name).replace(/^(file\.)?\.(?=[^./])/, "$1%2E");
     const { ttl = 5_000, minNodes = 1, wait = true, waitForAll = true, signal } = options;
     if (typeof ttl !== "number" || !(ttl >= 1_000 && ttl <= 3_600_000))
       throw errors.invalid(`the TTL of a claim is 1,000 to 3,600,000 milliseconds, not ${ttl}`);
     if (!Number.isSafeInteger(minNodes)) throw errors.invalid(`minNodes must be a whole number, not ${minNodes}`);
-    const subject = `${NOTICES}.ttl=${duration(ttl)},min_nodes=${minNodes},wait=${Boolean(wait)}.${checked(topic)}`;
+    const terms = `ttl=${duration(ttl)},min_nodes=${minNodes},wait=${Boolean(wait)}`;
     const { link, requests } = this.connection;
     const problem = `the agent has not got the claim on ${topic} in time`;
     const timedOut = () => (link.isUp ? new errors.TimeoutError("timeout", problem) : errors.disconnected(problem));
     const call = new AbortController();
     const timeout = options.timeout ?? (wait ? undefined : requests.timeout);
     const endSupervision = supervise({ timeout, signal }, timedOut, (reason) => call.abort(reason));
-    return this.#standBy(topic, subject, ttl, waitForAll, call.signal).finally(endSupervision);
+    return this.#standBy(topic, terms, ttl, waitForAll, call.signal).finally(endSupervision);
+  }
+
+  async #takeIfFree(name: string, options: ClaimOptions): Promise<Claim> {
+    try {
+      return await this.take(name, { ...options, wait: false, timeout: undefined });
+    } catch (error) {
+      const hasTimedOut = error instanceof errors.ClaimTakenError && options.wait !== false;
+      throw hasTimedOut ? new errors.TimeoutError("timeout", error.message) : error;
+    }
+  }
+
+  /**
+   * Takes no more claims, and tells the holders to stop. If there are any, it returns a promise for their releases or
+   * the end of the stop timeout.
+   */
+  stop(): Promise<void> | undefined {
+    this.#isClosed = true;
+    this.#wakeAll();
+    if ([...this.subscribed].filter((claim) => claim.stop(RELEASED)).length === 0) return undefined;
+    const released = new Promise<void>((resolve) => (this.#onReleased = resolve));
+    return limited(released, { timeout: this.connection.stopTimeout }, "the holders").catch(() => {});
   }
 
   /** Under backpressure the node reads a release late, and may extend the other claims on its subscription. */
   unsubscribe(subscription: nats.Subscription): void {
     this.#unsent.add(subscription);
     this.#sendReleases();
+    if (this.subscribed.size === 0) this.#onReleased?.();
   }
 
   #sendReleases(): void {
@@ -347,7 +381,7 @@ export class Claims implements Observer {
 
   readonly #wakeAll = () => this.#waiting.forEach((wake) => wake());
 
-  async #standBy(topic: string, subject: string, ttl: number, waitForAll: boolean, signal: AbortSignal) {
+  async #standBy(topic: string, terms: string, ttl: number, waitForAll: boolean, signal: AbortSignal) {
     const { link } = this.connection;
     // The claim must not overtake an earlier release of its topic.
     if (this.#unsent.size > 0) await abortable(this.confirmReleases(), signal);
@@ -358,7 +392,8 @@ export class Claims implements Observer {
         await this.#nextConnection(signal);
         continue;
       }
-      const claim = new Claim(this, topic, subject, ttl);
+      const explain = "tidings_claim_waits" in (link.client.info ?? {}) ? ",explain=true" : "";
+      const claim = new Claim(this, topic, `${NOTICES}.${terms}${explain}.${topic}`, ttl);
       const end = await claim.waitForTurn(waitForAll, signal);
       if (!end) return claim;
       if (end.code === "draining" || end.code === "ended") this.#drainedEpoch = epoch;

@@ -4,7 +4,7 @@ import * as nats from "@nats-io/transport-node";
 import type { GapEvent } from "./answers.js";
 import { type ConnectOptions, dial } from "./dial.js";
 import type { Encoded } from "./encoding.js";
-import { disconnected, errorOf, type Refusal, TidingsError, warn } from "./errors.js";
+import { disconnected, errorOf, invalid, type Refusal, TidingsError, warn } from "./errors.js";
 import { type Gap, type GapHandler, reportGap } from "./gaps.js";
 import { Link, type Observer } from "./link.js";
 import { headersOf, type RequestOptions, Requests } from "./requests.js";
@@ -15,6 +15,8 @@ import { encodeHeaders, hasWildcard } from "./wire.js";
 
 /** The most that waits for a connection in messages without a confirmation. One more message is refused. */
 const UNSENT_BYTES_MAX = 8 << 20;
+/** The default stop timeout, which is also that of the node. */
+export const STOP_TIMEOUT_MS = 20_000;
 const MESSAGE_OVERHEAD_BYTES = 256;
 const GAPS = "$TIDINGS.gaps";
 const PRESENCE = "$TIDINGS.presence.";
@@ -36,6 +38,7 @@ export class Connection implements Observer {
   readonly link: Link;
   readonly requests: Requests;
   readonly answerOn: string[];
+  readonly stopTimeout: number;
   /** Equal for the agents that have connected to the same nodes with the same name and credentials. */
   readonly login: string;
   readonly #options: ConnectOptions;
@@ -55,7 +58,9 @@ export class Connection implements Observer {
   #closing: Promise<void> | undefined;
 
   static async open(options: ConnectOptions, server?: nats.Server): Promise<Connection> {
-    const { token } = options;
+    const { token, stopTimeout = 0 } = options;
+    if (!(stopTimeout >= 0 && stopTimeout <= 86_400_000))
+      throw invalid(`stopTimeout must be 0 to 86,400,000 milliseconds, not ${stopTimeout}`);
     const tokens = typeof token === "function" ? new Tokens(token) : undefined;
     // An empty token overrides the one in the environment.
     const login = typeof token === "function" ? { ...(await tokens?.prepare(options.timeout)), token: "" } : { token };
@@ -75,6 +80,7 @@ export class Connection implements Observer {
     this.#options = { ...options };
     this.requests = new Requests(this.link, nats.createInbox(options.inboxPrefix), options.timeout);
     this.answerOn = [options.answerOn ?? "_INBOX."].flat();
+    this.stopTimeout = options.stopTimeout ?? STOP_TIMEOUT_MS;
     this.login = JSON.stringify([options.servers, options.name, options.scope, options.user, options.token]);
     this.link.observers.add(this.requests).add(this);
 
@@ -264,6 +270,8 @@ export class Connection implements Observer {
   }
 
   async #windDown(): Promise<void> {
+    const stopping = [...this.link.observers].flatMap((observer) => observer.stopping?.() ?? []);
+    if (stopping.length > 0) await Promise.all(stopping);
     await Promise.all([...this.link.observers].map((observer) => observer.closing?.()));
     // A failed ping matters only if messages are at stake, and `closed` notes those.
     if (this.link.isUp || this.#unsentCount > 0)

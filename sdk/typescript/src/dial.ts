@@ -29,6 +29,11 @@ export interface ConnectOptions
   senders?: boolean | undefined;
   /** How long a call waits for an answer or a reconnect, unless it has a timeout of its own. The default is 30 s. */
   timeout?: number | undefined;
+  /**
+   * How long work that is told to stop keeps its claims and serial keys, by default 20 s. Choose the longest time that
+   * it needs to end, because work that hangs blocks its successor for that long.
+   */
+  stopTimeout?: number | undefined;
   /** The prefixes of the reply topics on which `Message.reply` answers. The default is `_INBOX.` alone. */
   answerOn?: string[] | undefined;
 }

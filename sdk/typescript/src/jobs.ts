@@ -20,7 +20,7 @@ export interface SubmitOptions extends CallOptions {
   /** Makes it safe to submit the job again. With a key, the call itself does so after a reconnect. */
   key?: string | undefined;
   /** The jobs of a topic with the same serial key run one at a time. Await each submission to fix their order. */
-  serial?: string | undefined;
+  serial?: string | number | undefined;
   /** The number of nodes that store the job. The default is 2. */
   copies?: 1 | 2 | undefined;
   /** The number of failures after which the job stays failed. The default is 5. */

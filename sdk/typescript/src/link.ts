@@ -20,6 +20,8 @@ export interface Observer {
   reconnected?(): void;
   /** The node has reported lost messages. */
   lost?(reason: Gap["reason"], count: number | undefined): void;
+  /** The agent is to close. Returns a promise if work has to end before any claim is released. */
+  stopping?(): Promise<void> | undefined;
   /** The agent is about to flush and close. */
   closing?(): Promise<void>;
   /** There is an error unless the program itself has closed the agent. */

@@ -1,7 +1,7 @@
-/** Ends a program that works on jobs when it gets a signal, without using up their attempts. */
+/** Ends a program when it gets a signal. Its jobs use up no attempts, and its claims last until it has stopped. */
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { invalid, warn } from "./errors.js";
+import { describe, invalid, warn } from "./errors.js";
 import { TIMER_MAX_MS } from "./waiting.js";
 
 export interface RunOptions {
@@ -24,7 +24,8 @@ const listeners = new Set<unknown>();
 
 export async function runUntilSignal(
   agent: { closed(): Promise<void>; close(): Promise<void> },
-  finishJobs: () => Promise<void>,
+  jobs: { finish(): Promise<void>; stopping(): Promise<void> | undefined },
+  claims: { stop(): Promise<void> | undefined },
   { grace = GRACE_MS }: RunOptions,
 ): Promise<void> {
   if (!(grace >= 0)) throw invalid(`grace must be a number of milliseconds, not ${grace}`);
@@ -36,21 +37,36 @@ export async function runUntilSignal(
     if (timer) return endGrace();
     mustExit = process.listeners(signal).every((listener) => listeners.has(listener));
     timer = setTimeout(endGrace, Math.min(grace, TIMER_MAX_MS));
-    finishJobs().then(endGrace, endGrace);
+    jobs.finish().then(endGrace, endGrace);
   };
   listeners.add(onSignal);
   // This listener comes first, so that it still sees those that the program has added with `once`.
   for (const signal of SIGNALS) process.prependListener(signal, onSignal);
+  const close = async () => {
+    const isLate = await Promise.race([agent.close(), sleep(CLOSE_MS, true, { ref: false })]);
+    if (isLate) warn("the node has not confirmed the agent's last messages, so they may be lost");
+  };
+  const end = () => {
+    listeners.delete(onSignal);
+    if (mustExit && listeners.size === 0) setTimeout(() => process.exit(), CLEANUP_MS).unref();
+  };
+  let released: Promise<void> | undefined;
   try {
     await Promise.race([agent.closed(), graceEnded]).finally(() => {
       clearTimeout(timer);
       for (const signal of SIGNALS) process.off(signal, onSignal);
     });
     if (!timer) return;
-    const isLate = await Promise.race([agent.close(), sleep(CLOSE_MS, true, { ref: false })]);
-    if (isLate) warn("the node has not confirmed the agent's last messages, so they may be lost");
+    await jobs.stopping();
+    // The code after this call may be what saves a holder's state, so the call must not wait for the release.
+    released = claims.stop();
+    if (!released) await close();
   } finally {
-    listeners.delete(onSignal);
-    if (mustExit && listeners.size === 0) setTimeout(() => process.exit(), CLEANUP_MS).unref();
+    if (!released) end();
+    else
+      void released
+        .then(close)
+        .catch((error) => warn(describe(error)))
+        .finally(end);
   }
 }

@@ -2,7 +2,7 @@
 
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { StopEvent } from "./answers.js";
-import type { Connection, Listener } from "./connection.js";
+import { type Connection, type Listener, STOP_TIMEOUT_MS } from "./connection.js";
 import { ChunkEncoder, encode, type Encoded } from "./encoding.js";
 import { describe, disconnected, invalid, StreamStoppedError, TidingsError, warn } from "./errors.js";
 import type { Link, Observer } from "./link.js";
@@ -89,6 +89,14 @@ export class Job extends Envelope {
     await this.#requests.call(`${this.received.reply}.write`, data, { ...options, isImmediate: true });
   }
 
+  /** @internal Returns whether the job is serial, and so goes back only when its handler has ended. */
+  beginRelease(): boolean {
+    const isSerial = this.header("Tidings-Stop-Timeout") !== undefined;
+    if (isSerial) this.#send(".stopping", "");
+    else this.answer(".release", "");
+    return isSerial;
+  }
+
   /** @internal */
   stop(reason: Error): void {
     this.#stopped.abort(reason);
@@ -126,6 +134,9 @@ export class RunningJobs implements Observer {
   #isListening = false;
   #isFinishing = false;
   #isClosing = false;
+  #drained: Promise<unknown> | undefined;
+  #stopped: Promise<void> | undefined;
+  #onIdle: (() => void) | undefined;
 
   constructor(connection: Connection) {
     this.#connection = connection;
@@ -138,6 +149,10 @@ export class RunningJobs implements Observer {
       this.#jobs.get(`${id} ${attempt}`)?.stop(new TidingsError("stopped", `the job was stopped: ${reason}`));
     };
     this.#connection.listen({ subject: "$TIDINGS.job.stops", receive, refused: (error) => warn(error.message) });
+    const { stopTimeout } = this.#connection;
+    const subject = `$TIDINGS.job.stop_timeout.${duration(stopTimeout)}`;
+    if (stopTimeout !== STOP_TIMEOUT_MS)
+      this.#connection.listen({ subject, receive: () => {}, refused: (error) => warn(error.message) });
     this.#connection.link.observers.add(this);
     this.#isListening = true;
   }
@@ -155,13 +170,16 @@ export class RunningJobs implements Observer {
         job.signal.throwIfAborted();
         return inTraceOf(job, () => handler(job));
       });
-      answerResult(job, result);
+      if (this.#isClosing) job.answer(".release", "");
+      else answerResult(job, result);
     } catch (error) {
-      if (error instanceof RetryAfter) job.postpone(error.delay);
+      if (this.#isClosing) job.answer(".release", "");
+      else if (error instanceof RetryAfter) job.postpone(error.delay);
       // systemd and terminals also send their signal to the handler's child processes.
       else answerFailure(job, error, this.#isFinishing ? ".release" : ".fail");
     } finally {
       if (this.#jobs.get(key) === job) this.#jobs.delete(key);
+      if (this.#jobs.size === 0) this.#onIdle?.();
     }
   }
 
@@ -179,14 +197,28 @@ export class RunningJobs implements Observer {
     this.#stopAll(disconnected("the connection broke, so the job goes to another worker"));
   }
 
-  /** Gives the jobs back, so that their attempts do not count as failed. */
-  async closing(): Promise<void> {
+  /**
+   * Gives the jobs back, so that their attempts do not count as failed. If there are serial jobs, it returns a promise
+   * for the end of their handlers or of the stop timeout.
+   */
+  stopping(): Promise<void> | undefined {
+    if (this.#isClosing) return this.#stopped;
     this.#isClosing = true;
     // A released job would return at once to a worker that still subscribes.
-    const drained = this.#workers.map((worker) => worker.unsubscribe());
+    this.#drained = Promise.all(this.#workers.map((worker) => worker.unsubscribe()));
+    for (const [key, job] of this.#jobs) {
+      if (!job.beginRelease()) this.#jobs.delete(key);
+      job.stop(disconnected("the agent is closed"));
+    }
+    if (this.#jobs.size === 0) return undefined;
+    const idle = new Promise<void>((resolve) => (this.#onIdle = resolve));
+    return (this.#stopped = limited(idle, { timeout: this.#connection.stopTimeout }, "the handlers").catch(() => {}));
+  }
+
+  async closing(): Promise<void> {
     for (const job of this.#jobs.values()) job.answer(".release", "");
     this.closed();
-    await Promise.all(drained);
+    await this.#drained;
   }
 
   closed(): void {
@@ -201,6 +233,7 @@ export class RunningJobs implements Observer {
   #stopAll(reason: Error): void {
     for (const job of this.#jobs.values()) job.stop(reason);
     this.#jobs.clear();
+    this.#onIdle?.();
   }
 }
 

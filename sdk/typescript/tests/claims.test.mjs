@@ -174,3 +174,10 @@ test("many releases at once do not all queue before the renewal of another claim
   assert.equal((await agent.publish(topics.at(-1))).local, 0);
   assert.ok(kept.held);
 });
+
+test("a timeout of zero takes a free claim on a hidden file", async (t) => {
+  const agent = await agentFor(t, n1);
+  const claim = await agent.claim(".github/ci.yml", { ...LONG, timeout: 0 });
+  assert.equal(claim.topic, "%2Egithub/ci.yml");
+  await assert.rejects(agent.claim(".github/ci.yml", { timeout: 0 }), TimeoutError);
+});

@@ -145,6 +145,45 @@ for (const [event, grace, signals] of [
   });
 }
 
+for (const [kind, stopTimeout, saving, state] of [
+  ["while it saves its state", 600_000, 500, "saved"],
+  ["only until the stop timeout", 100, 600_000, undefined],
+]) {
+  test(`after SIGTERM, a leader keeps its claim ${kind}`, async (t) => {
+    const agent = await agentFor(t, address);
+    const code = `const claim = await agent.claim("leader", { ttl: 600_000 });
+      setImmediate(console.log, "leading");
+      await agent.runForever();
+      await sleep(${saving});
+      await agent.publish("state.${saving}", "saved", { keep: true });
+      await claim.release();`;
+    const child = startWorker(code, { stopTimeout });
+    await within(once(child.stdout, "data"));
+    const exited = once(child, "exit");
+    child.kill("SIGTERM");
+    await agent.claim("leader", PATIENCE);
+    assert.equal((await agent.get(`state.${saving}`))?.text(), state);
+    await within(exited);
+  });
+}
+
+test("a closing agent keeps a serial key until the handler has ended", async (t) => {
+  const agent = await agentFor(t, address);
+  const busy = await agentFor(t, address, { stopTimeout: 600_000 });
+  let hasEnded = false;
+  await busy.worker("turn", async (job) => {
+    job.progress("begun");
+    await once(job.signal, "abort");
+    await sleep(500);
+    hasEnded = true;
+  });
+  const job = await agent.submit("turn", "", { serial: 42, attempts: 1 });
+  await reports(job, "begun");
+  await agent.worker("turn", () => hasEnded);
+  await busy.close();
+  assert.equal((await job.result(PATIENCE)).json(), true);
+});
+
 test("after SIGTERM, a worker exits although its node is frozen", async (t) => {
   const node = await NodeProcess.alone();
   const code = `await agent.worker("work", () => {});

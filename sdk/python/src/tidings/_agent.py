@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import functools
 import json
+import math
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, tzinfo
 from types import TracebackType
 from typing import Any, Literal, Self
+from uuid import UUID
 
 from nats.aio.client import Client
 
@@ -18,7 +20,7 @@ from ._assured import Answers, Outcomes
 from ._chunks import Chunk
 from ._claimants import ClaimInfo
 from ._claims import Claim, Claims
-from ._connection import Connection, Deadlines
+from ._connection import STOP_SECONDS, Connection, Deadlines
 from ._detours import Detours
 from ._gaps import GapHandler
 from ._headers import encode_headers
@@ -82,6 +84,8 @@ class Agent:
         self._directory = Directory(connection)
         self._streams = Streams(connection, on_gap)
         self._workers = Workers(connection)
+        self._awaits_claims: asyncio.Future[None] = connection.loop.create_future()
+        """Resolves when only claims keep the agent of a stopping program open."""
 
     @functools.cached_property
     def nats(self) -> Client:
@@ -335,7 +339,7 @@ class Agent:
         *,
         headers: Mapping[str, str] | None = None,
         key: str | None = None,
-        serial: str | None = None,
+        serial: str | int | UUID | None = None,
         copies: int | None = None,
         attempts: int | None = None,
         backoff: float | None = None,
@@ -358,7 +362,7 @@ class Agent:
         """
         options = {
             "Tidings-Key": key,
-            "Tidings-Serial": serial,
+            "Tidings-Serial": str(serial) if isinstance(serial, int | UUID) else serial,
             "Tidings-Copies": None if copies is None else str(copies),
             "Tidings-Attempts": None if attempts is None else str(attempts),
             "Tidings-Backoff": None if backoff is None else duration(backoff),
@@ -454,6 +458,7 @@ class Agent:
         """Waits until the agent is closed. Raises the error if the node refuses a worker.
 
         On SIGTERM, running jobs get `grace` seconds to finish. The others are given back, and `SystemExit` is raised.
+        The agent keeps its claims until the program releases them, for at most the `stop_timeout` of `connect`.
         """
         self._connection.check_caller()
         with _sigterm.handling(self._connection.loop, self._wind_down, grace):
@@ -463,17 +468,35 @@ class Agent:
 
     async def _wind_down(self, grace: float) -> None:
         await self._workers.finish_jobs(grace)
-        await self._close_hastily()
+        await self._workers.release_jobs(self._hasty_deadline, self._stop_deadline())
+        if not self._claims.stop():
+            return await self._close_hastily()
+        if not self._awaits_claims.done():
+            self._awaits_claims.set_result(None)
+            self._connection.spawn(self._close_after_claims())
+
+    async def _close_after_claims(self) -> None:
+        with contextlib.suppress(TidingsError):  # The log has the refusal.
+            try:
+                await self._claims.released()
+            except asyncio.CancelledError:
+                # The program is ending without having closed the agent. Its exit frees the claims.
+                await self._connection.flush(self._hasty_deadline())
+                raise
+            await self._close_hastily()
 
     async def _wait_for_end(self) -> None:
-        ends: list[asyncio.Future[Any]] = [self._workers.failure, self._connection.ended]
+        ends: list[asyncio.Future[Any]] = [self._workers.failure, self._connection.ended, self._awaits_claims]
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         if error := next(end.result() for end in ends if end.done()):
             raise error
+        # `SystemExit` would make a task group cancel the holders that are saving their state.
+        await self._claims.end_blocks(cancel=False)
 
     async def close(self, *, timeout: float | None = None) -> None:
-        """Gives running jobs back, flushes, and ends all memberships."""
-        await self._close(self._connection.deadlines(timeout))
+        """Gives running jobs back, flushes, and ends all memberships and claims."""
+        limit = math.inf if timeout is None else self._connection.deadline(timeout)
+        await self._close(self._connection.deadlines(timeout), limit)
 
     async def __aenter__(self) -> Self:
         return self
@@ -484,16 +507,25 @@ class Agent:
         if error is None:
             return await self.close()
         with contextlib.suppress(TidingsError):  # The log has the refusal, which must not hide the exception.
-            await self._close_hastily()
+            await self._close_hastily(is_interrupted=isinstance(error, KeyboardInterrupt | asyncio.CancelledError))
 
-    async def _close_hastily(self) -> None:
-        await self._close(lambda: self._connection.deadline(HASTY_CLOSE_SECONDS))
+    def _hasty_deadline(self) -> float:
+        return self._connection.deadline(HASTY_CLOSE_SECONDS)
 
-    async def _close(self, deadlines: Deadlines) -> None:
+    def _stop_deadline(self) -> float:
+        return self._connection.deadline(self._connection.stop_timeout)
+
+    async def _close_hastily(self, *, is_interrupted: bool = False) -> None:
+        await self._close(self._hasty_deadline, math.inf, is_interrupted)
+
+    async def _close(self, deadlines: Deadlines, limit: float, is_interrupted: bool = False) -> None:
         self._connection.check_caller()
         try:
             if not self._connection.ended.done():
-                await self._workers.release_jobs(deadlines)
+                await self._workers.release_jobs(deadlines, min(limit, self._stop_deadline()))
+                if is_interrupted:
+                    self._claims.stop()
+                await self._claims.end_blocks(limit, cancel=True)
             await self._connection.flush(deadlines())
         finally:
             await self._connection.close()
@@ -510,6 +542,7 @@ def connect(
     tls: ssl.SSLContext | None = None,
     start: bool = False,
     timeout: float = 30,
+    stop_timeout: float = STOP_SECONDS,
     on_gap: GapHandler | None = None,
     senders: bool = True,
     answer_on: Sequence[str] = ("_INBOX.",),
@@ -522,6 +555,8 @@ def connect(
     token: a function is called for each connection, and again before a signed token expires.
     start: starts a node in the background if none answers at a local address, and again if that node crashes.
     timeout: how long a call waits for an answer, or for a reconnect, unless it has a timeout of its own.
+    stop_timeout: how long work that is told to stop keeps its claims and serial keys. Choose the longest time that
+        it needs to end, because work that hangs blocks its successor for that long.
     on_gap: is called when a subscription or a stream reader may have missed messages. Without it, a subscription
         logs a warning, and a stream reader raises an error.
     senders: turn this off to receive small messages faster, without their senders.
@@ -534,7 +569,8 @@ def connect(
         all_options = {"name": name, "tls": tls, **credentials, **options}
         dialer = Dialer(servers, all_options, scope=scope, start=start, senders=senders)
         prefixes = (answer_on,) if isinstance(answer_on, str) else tuple(answer_on)
-        connection = Connection(dialer, timeout=timeout, answer_on=prefixes)
+        duration(stop_timeout)  # Raises an error for anything but a number of seconds.
+        connection = Connection(dialer, timeout=timeout, answer_on=prefixes, stop_timeout=stop_timeout)
         agent = Agent(connection, name, on_gap)
         try:
             await connection.open()

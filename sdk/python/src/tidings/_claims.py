@@ -10,7 +10,10 @@ import functools
 import itertools
 import json
 import math
+import re
 import time
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any, NamedTuple, Self
 
 from . import errors
@@ -24,9 +27,13 @@ from ._wire import checked_name, duration, logger
 from .errors import ClaimLostError, ClaimTakenError, DisconnectedError, InvalidError, TidingsError
 
 NOTICES = "$TIDINGS.claim"
-MOVE_POLL_SECONDS = 0.02
+POLL_SECONDS = 0.02
+NOTICE_SECONDS = 1
+"""How long the block of a claim has to notice that its program stops, before its task is cancelled."""
 
 _sids = map("c{}".format, itertools.count(1))
+_enclosing: ContextVar[tuple["Claim", ...]] = ContextVar("tidings_claims", default=())
+"""The claims in whose blocks the caller runs, or was started. Waiting for those would be waiting for oneself."""
 
 
 class _End(NamedTuple):
@@ -60,6 +67,8 @@ class Claim:
         self._end: _End | None = None
         self._ended_at = math.inf
         self._is_end_seen = False
+        self._is_in_block = False
+        self._block_task: asyncio.Task[Any] | None = None
         self._lease = registry.leases.add(self, ttl)
         registry.subscribed.add(self)
         self._session.subscribe(self._sid, subject, "", self._receive)
@@ -120,6 +129,8 @@ class Claim:
         return message
 
     async def __aenter__(self) -> Self:
+        self._enter()
+        self._block_task = asyncio.current_task()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -141,6 +152,10 @@ class Claim:
     @functools.cached_property
     def _ended(self) -> asyncio.Event:
         return asyncio.Event()
+
+    def _enter(self) -> None:
+        self._is_in_block = True
+        _enclosing.set((*(claim for claim in _enclosing.get() if claim in claim._registry.subscribed), self))
 
     async def _wait_for_turn(self, wait_for_all: bool) -> _End | None:
         """Returns None if the claim is held. Otherwise it has left the line."""
@@ -170,6 +185,8 @@ class Claim:
     def _on_notice(self, notice: dict[str, Any]) -> None:
         if notice["event"] == "extended":
             self._registry.leases.extend(notice["ms"] / 1000)
+        elif notice["event"] == "waiting":
+            logger.warning("the claim on %s waits: %s", self.topic, notice["reason"])
         elif notice["event"] in ("lost", "refused"):
             holder = Claimant._of(notice["holder"]) if "holder" in notice else None
             self._finish(_End(notice["code"], notice["error"], holder))
@@ -228,24 +245,70 @@ class Claims(Observer):
         """Limits the releases under way, because the renewal of the other claims waits behind them."""
         self.subscribed: set[Claim] = set()
         """The claims that the node knows, including the lost ones that the program has not released yet."""
+        self.stop_deadline: float | None = None
+        """Is set once the program stops."""
         self.connection.observers[self] = None
 
     async def take(
         self, topic: str, ttl: float, min_nodes: int, wait: bool, wait_for_all: bool, timeout: float | None
     ) -> Claim:
-        subject = _subject(topic, ttl, min_nodes, wait)
-        deadline = self.connection.deadline(timeout)
+        # No token of a topic is empty, so the dot of a hidden file is escaped, as the MCP tool `claim` does.
+        topic = re.sub(r"^(file\.)?\.(?=[^./])", r"\1%2E", checked_name(topic))
+        if wait and timeout == 0:
+            try:
+                return await self.take(topic, ttl, min_nodes, False, wait_for_all, None)
+            except ClaimTakenError as taken:
+                raise errors.TimeoutError(str(taken)) from taken
+        options = _options(ttl, min_nodes, wait)
+        deadline = self.connection.deadline(timeout or None)
         try:
             async with asyncio.timeout_at(None if wait and timeout is None else deadline):
-                return await self._stand_by(topic, subject, ttl, wait_for_all)
+                return await self._stand_by(topic, options, ttl, wait_for_all)
         except TimeoutError:
             kind = errors.TimeoutError if self.connection.link.is_up else DisconnectedError
             raise kind(f"the agent has not got the claim on {topic} in time") from None
 
-    async def _stand_by(self, topic: str, subject: str, ttl: float, wait_for_all: bool) -> Claim:
+    def stop(self) -> bool:
+        """Takes no more claims, and tells the holders to stop. Returns whether any has yet to release its claim."""
+        if self.stop_deadline is None:
+            self.stop_deadline = self.connection.loop.time() + self.connection.stop_timeout
+            for claim in [*self.subscribed]:
+                claim._lease.expire_if_due()
+                claim._finish(_RELEASED)
+        return any(claim._is_handed_over for claim in self.subscribed)
+
+    async def released(self) -> None:
+        """After `stop`, waits until the program has released its claims."""
+        await self._until(lambda: not self.subscribed)
+
+    async def end_blocks(self, deadline: float = math.inf, *, cancel: bool) -> None:
+        """After `stop`, waits for the `with` blocks of other tasks and threads.
+
+        A block that has not noticed the end of its claim is cancelled, or else not waited for.
+        """
+        if self.stop_deadline is None:
+            return
+        blocks = {claim for claim in self.subscribed if claim._is_in_block}.difference(_enclosing.get())
+        noticed_by = self.stop_deadline - self.connection.stop_timeout + NOTICE_SECONDS
+        await self._until(lambda: blocks.isdisjoint(self.subscribed), min(deadline, noticed_by))
+        for claim in [claim for claim in blocks & self.subscribed if not claim._is_end_seen]:
+            if not cancel:
+                blocks.remove(claim)
+            elif claim._block_task and not claim._block_task.cancelling():
+                claim._block_task.cancel()
+        await self._until(lambda: blocks.isdisjoint(self.subscribed), deadline)
+
+    async def _until(self, condition: Callable[[], bool], deadline: float = math.inf) -> None:
+        while not condition() and self.connection.loop.time() < min(deadline, self.stop_deadline or 0):
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _stand_by(self, topic: str, options: str, ttl: float, wait_for_all: bool) -> Claim:
         while True:
             await self.connection.ready(math.inf)
-            claim = Claim(self, topic, subject, ttl)
+            if self.stop_deadline is not None:
+                raise DisconnectedError("the agent is closing")
+            explain = ",explain=true" if "tidings_claim_waits" in self.connection.link.session.info else ""
+            claim = Claim(self, topic, f"{NOTICES}.{options}{explain}.{topic}", ttl)
             end = await claim._wait_for_turn(wait_for_all)
             if end is None:
                 return claim
@@ -258,7 +321,7 @@ class Claims(Observer):
         """Closing the connection would start the successors of holders that have not stopped their work yet."""
         now = time.monotonic()
         is_busy = any(claim.fence and now < claim._ended_at + claim._lease.ttl for claim in self.subscribed)
-        return [self.connection.spawn(asyncio.sleep(MOVE_POLL_SECONDS))] if is_busy else []
+        return [self.connection.spawn(asyncio.sleep(POLL_SECONDS))] if is_busy else []
 
     def _on_lost(self) -> None:
         for claim in [*self.subscribed]:
@@ -270,13 +333,12 @@ class Claims(Observer):
             claim._leave(_DISCONNECTED if error else _RELEASED)
 
 
-def _subject(topic: str, ttl: float, min_nodes: int, wait: bool) -> str:
+def _options(ttl: float, min_nodes: int, wait: bool) -> str:
     if not isinstance(ttl, int | float) or not 1 <= ttl <= 3600:
         raise InvalidError(f"the TTL of a claim is 1 to 3,600 seconds, not {ttl!r}")
     if not isinstance(min_nodes, int):
         raise InvalidError(f"min_nodes must be a whole number, not {min_nodes!r}")
-    options = f"ttl={duration(ttl)},min_nodes={min_nodes},wait={'true' if wait else 'false'}"
-    return f"{NOTICES}.{options}.{checked_name(topic)}"
+    return f"ttl={duration(ttl)},min_nodes={min_nodes},wait={'true' if wait else 'false'}"
 
 
 def _refusal(topic: str, end: _End) -> TidingsError:

@@ -43,6 +43,8 @@ SETTLING_SECONDS = 5
 """How long after a reconnect the node may not know the other nodes yet, because it has just started."""
 CONFIRM_SECONDS = 1
 """How long after an unconfirmed message the node is asked for it, so that a later loss does not cast doubt on it."""
+STOP_SECONDS = 20
+"""The default stop timeout, which is also that of the node."""
 ATTEMPT_PREFIX = "$TIDINGS.job.attempt."
 PRESENCE_PREFIX = "$TIDINGS.presence."
 FOR_NEXT_SUBSCRIPTION = encode_headers({"Tidings-Subscription": "next"})
@@ -86,11 +88,14 @@ class Observer:
 
 
 class Connection:
-    def __init__(self, dialer: Dialer, *, timeout: float, answer_on: tuple[str, ...]) -> None:
+    def __init__(
+        self, dialer: Dialer, *, timeout: float, answer_on: tuple[str, ...], stop_timeout: float = STOP_SECONDS
+    ) -> None:
         self.link = Link(dialer, self)
         self.login = dialer.login
         self.loop = asyncio.get_running_loop()
         self.timeout = timeout
+        self.stop_timeout = stop_timeout
         self.has_senders = dialer.has_senders
         self.answer_on = answer_on
         self.observers: dict[Observer, None] = {}

@@ -45,7 +45,9 @@ def encode_headers(headers: Mapping[str, str] | None, options: Mapping[str, str 
         return b""
     for name, value in chosen.items():
         _check_name(name)
-        if not isinstance(value, str) or not _VALUE.fullmatch(value):
+        if not isinstance(value, str):
+            raise InvalidError(f"the value of the header {name} must be text, not of type {type(value).__name__}")
+        if not _VALUE.fullmatch(value):
             raise InvalidError(f"the value of the header {name} must be text without line breaks")
     lines = "".join([f"{name}: {value}\r\n" for name, value in chosen.items()])
     return f"NATS/1.0\r\n{lines}\r\n".encode()

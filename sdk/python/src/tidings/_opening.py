@@ -29,6 +29,7 @@ class Opening(Coroutine[Any, Any, Resource], Generic[Resource]):
 
     async def __aenter__(self) -> Resource:
         self._resource = await self._opening
+        await self._resource.__aenter__()
         return self._resource
 
     async def __aexit__(

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from typing import Any
 
 WindDown = Callable[[float], Coroutine[Any, Any, None]]
-"""Closes an agent after its jobs have ended, or after this many seconds."""
+"""Gives an agent's jobs this many seconds to finish, and then closes it, unless it has to wait for its claims."""
 
 _agents: list[tuple[asyncio.AbstractEventLoop, WindDown, float]] = []
 _closings: list[Future[None]] = []

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from typing import Any, Self
 
 from . import _answers, errors
-from ._connection import Connection, Deadlines, Listener, Observer
+from ._connection import STOP_SECONDS, Connection, Deadlines, Listener, Observer
 from ._headers import encode_headers
 from ._messages import Delivery
 from ._threads import joining_threads
@@ -27,7 +27,11 @@ TEXT_CHARACTERS_MAX = 2048
 class Job(Delivery):
     """One attempt at a job, as its worker gets it."""
 
-    __slots__ = ()
+    __slots__ = ("_is_given_up",)
+
+    def __init__(self, connection: Connection, topic: str, reply: str, data: bytes, headers: bytes) -> None:
+        super().__init__(connection, topic, reply, data, headers)
+        self._is_given_up = False
 
     @property
     def id(self) -> str:
@@ -53,8 +57,17 @@ class Job(Delivery):
             raise DisconnectedError(f"the attempt at the job {self.id} has ended with its connection")
         await connection.send_confirmed(f"{self._reply}.write", data, b"", deadline)
 
+    @property
+    def _holds_key(self) -> bool:
+        return self._is_current and "Tidings-Stop-Timeout" in self.headers
+
+    def _give_up(self) -> None:
+        """Gives the job back although its handler is still running."""
+        self._answer(".release", b"")
+        self._is_given_up = True
+
     def _answer(self, suffix: str, data: bytes, headers: bytes = b"") -> None:
-        if self._is_current:
+        if self._is_current and not self._is_given_up:
             self._connection.send(self._reply + suffix, data, headers)
 
 
@@ -231,6 +244,9 @@ class Workers:
     async def listen_for_stops(self) -> None:
         async with self._stops_lock:
             if not self._hears_stops:
+                if self.connection.stop_timeout != STOP_SECONDS:
+                    subject = f"$TIDINGS.job.stop_timeout.{duration(self.connection.stop_timeout)}"
+                    await self.connection.listen(subject, "", lambda *_: None, lambda _: None)
                 await self.connection.listen("$TIDINGS.job.stops", "", self._on_stop, lambda _: None)
                 self._hears_stops = True
 
@@ -241,8 +257,12 @@ class Workers:
         ends: list[asyncio.Future[Any]] = [stopped, self.connection.ended]
         await asyncio.wait(ends, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
 
-    async def release_jobs(self, deadlines: Deadlines) -> None:
-        """Cancels all handlers and gives their jobs back, so that the attempts do not count as failed."""
+    async def release_jobs(self, deadlines: Deadlines, stop_deadline: float) -> None:
+        """Cancels all handlers and gives their jobs back, so that the attempts do not count as failed.
+
+        A serial job goes back only when its handler has ended, or at the stop deadline.
+        """
+        was_closing = self.is_closing
         self.is_closing = True
         connection = self.connection
         workers = self._all()
@@ -250,14 +270,22 @@ class Workers:
             worker._starting.cancel()
             connection.stop_listening(worker._listener)
             worker._on_lost()
-        if workers:
+        running = {task: worker._running[task] for worker in workers for task in worker._other_tasks()}
+        serial = {task: job for task, job in running.items() if job._holds_key}
+        for job in serial.values():
+            job._answer(".stopping", b"")  # The attempt no longer fails if the process is killed meanwhile.
+        if workers and not was_closing:
             with contextlib.suppress(TidingsError):
                 await connection.round_trip(deadlines())  # Jobs may have been under way.
-        if running := [task for worker in workers for task in worker._other_tasks()]:
-            await asyncio.wait(running, timeout=deadlines() - connection.loop.time())
-        for worker in workers:
-            for task in worker._other_tasks():
-                worker._running[task]._answer(".release", b"")
+        others = {task: worker._running[task] for worker in workers for task in worker._other_tasks()}
+        await self._release({task: job for task, job in others.items() if task not in serial}, deadlines())
+        await self._release(serial, stop_deadline)
+
+    async def _release(self, jobs: dict[asyncio.Task[bytes], Job], deadline: float) -> None:
+        if unanswered := [task for task, job in jobs.items() if not job._is_given_up]:
+            _, running = await asyncio.wait(unanswered, timeout=deadline - self.connection.loop.time())
+            for task in running:
+                jobs[task]._give_up()
 
     def _all(self) -> list[Worker]:
         return [observer for observer in self.connection.observers if isinstance(observer, Worker)]

@@ -92,15 +92,17 @@ class Agent(Closing):
         """Waits until the agent is closed. Raises the error if the node refuses a worker.
 
         On SIGTERM, running jobs get `grace` seconds to finish. The others are given back, and `SystemExit` is raised.
-        Ctrl-C gives the jobs back at once, and closes the agent.
+        The agent keeps its claims until the program releases them, for at most the `stop_timeout` of `connect`.
+        Ctrl-C does the same without a grace period.
         """
         self._connect_after_fork()
         with _sigterm.handling(self._loop.events, self._inner._wind_down, grace):
             try:
                 self._run(tidings.Agent._wait_for_end)
-            except KeyboardInterrupt as interrupt:
+            except KeyboardInterrupt:
                 # Python shuts executors down before `atexit`, so the jobs that use one would fail until then.
-                self.__exit__(KeyboardInterrupt, interrupt, None)
+                with contextlib.suppress(tidings.TidingsError):
+                    self._run(lambda agent: agent._wind_down(0))
                 raise
             if self._loop.run(_sigterm.has_wound_down):
                 raise SystemExit(0)

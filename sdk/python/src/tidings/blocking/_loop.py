@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, TypeVar
 
+from .._claims import Claim
 from ..errors import InvalidError
 from ._greenlets import confine_to_this_greenlet
 
@@ -44,6 +45,7 @@ class _Call(Generic[T]):
 
     def __init__(self, function: Callable[[], Awaitable[T]]) -> None:
         self.has_ended = False
+        self.result: T | None = None
         self._function = function
         self._context = contextvars.copy_context()
         self._outcome: queue.SimpleQueue[tuple[T] | BaseException] = queue.SimpleQueue()
@@ -60,7 +62,8 @@ class _Call(Generic[T]):
 
     async def _perform(self) -> None:
         try:
-            self._outcome.put((await self._function(),))
+            self.result = result = await self._function()
+            self._outcome.put((result,))
         except BaseException as error:
             self._outcome.put(error)
 
@@ -120,3 +123,9 @@ class Loop:
     def _cancel(self, call: _Call[Any]) -> None:
         self._begin_calls()
         call.task.cancel()
+        call.task.add_done_callback(lambda _: self._discard(call.result))
+
+    def _discard(self, result: object) -> None:
+        """Ends a claim that was granted just before its caller was interrupted, because nobody else can."""
+        if isinstance(claim := getattr(result, "_inner", None), Claim):
+            claim._leave()

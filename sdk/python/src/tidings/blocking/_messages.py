@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
-from typing import Any
+from typing import Any, Self
 
 import tidings
 
@@ -51,6 +51,10 @@ class Claim(Reader[Message], Closing):
 
     lost = blocking(tidings.Claim.lost)
     release = blocking(tidings.Claim.release)
+
+    def __enter__(self) -> Self:
+        self._inner._enter()
+        return self
 
     def _wrap(self, item: tidings.Message) -> Message:
         return Message(item)
