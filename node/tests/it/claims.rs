@@ -212,6 +212,16 @@ async fn standby_says_that_it_waits_for_a_dead_holder_until_an_operator_releases
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_claim_of_a_node_gets_no_reason_to_wait() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let (session, _inbox) = open_session(&node);
+    let mut claim = session.stand_by(&planner(), lasting(true)).unwrap();
+    claim.changed().await;
+    assert!(claim.check().unwrap().is_some(), "{:?}", claim.wait());
+}
+
+#[tokio::test(start_paused = true)]
 async fn forced_release_does_not_wait_for_the_ttl_of_a_hung_holder() {
     let node = Node::start(Config::default(), None).await.unwrap();
     let (session, _inbox) = open_session(&node);

@@ -55,8 +55,8 @@ pub(crate) async fn shut_down(node: &Node, clients: &Clients) -> DrainJobs {
     let (jobs, claims) = (node.running_attempts(), node.held_claims());
     if jobs + claims > 0 {
         warn!(
-            "the node has cut work (running jobs: {jobs}, held claims: {claims}); a drain lets jobs finish, \
-             and tells holders to move"
+            "the node has cut work (running jobs: {jobs}, held claims: {claims}); it waits for jobs only \
+             during a drain, for up to gateway.lame_duck_duration"
         );
     }
     let claims = timeout(CLAIM_RELEASE_MAX, node.drain_claims());

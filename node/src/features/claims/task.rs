@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tidings_identity::{NodeId, NodeRun};
 use tidings_membership::{Event, Joins, View, Watch, WatchFilter};
 use tidings_transport::Transport;
@@ -54,7 +55,7 @@ impl ClaimTask {
         self.claims.is_used.wait().await;
         let mut watch = self.start_watching().await;
         let mut joined = pin!(joined);
-        let mut has_joined = false;
+        let mut has_joined = joined.as_mut().now_or_never().is_some();
         loop {
             let events = watch.try_next();
             self.follow(events).await;
