@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-/// The id of a session, which is also that of its leader and of the leader's group.
+/// The id of a session. Its leader and the leader's process group have the same id.
 #[derive(Clone, Copy)]
 pub(super) struct Session(pub(super) Pid);
 
