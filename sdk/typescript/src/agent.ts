@@ -276,6 +276,7 @@ export class Agent implements AsyncDisposable {
 
   /** Gives running jobs back, flushes, and ends the connection with all its memberships, even after a timeout. */
   close(options: CallOptions = {}): Promise<void> {
+    this.#runningJobs.excuseCaller();
     return this.#connection.close(options);
   }
 

@@ -5,6 +5,7 @@
  * conditional export, that field is ignored by test runners that imitate a browser, so their agents keep TCP.
  */
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import * as crypto from "node:crypto";
 import * as timers from "node:timers/promises";
 import * as util from "node:util";
@@ -53,6 +54,16 @@ export function stopTimer(timer: Timer | undefined): void {
 
 export function sleep(milliseconds: number): Promise<void> {
   return timers.setTimeout(milliseconds);
+}
+
+export interface Context<T> {
+  run<Result>(value: T, work: () => Result): Result;
+  getStore(): T | undefined;
+}
+
+/** Returns a variable whose value follows the work through its awaits. */
+export function createContext<T>(): Context<T> {
+  return new AsyncLocalStorage<T>();
 }
 
 /** Lets the event loop run once. */

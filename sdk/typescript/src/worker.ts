@@ -8,7 +8,7 @@ import { describe, disconnected, invalid, StreamStoppedError, TidingsError, warn
 import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import type { Requests } from "./requests.js";
-import { nextTurn } from "./runtime.js";
+import { createContext, nextTurn } from "./runtime.js";
 import { inTraceOf } from "./tracing.js";
 import { type CallOptions, limited, Turns } from "./waiting.js";
 import { checked, duration, encodeHeaders } from "./wire.js";
@@ -89,12 +89,15 @@ export class Job extends Envelope {
     await this.#requests.call(`${this.received.reply}.write`, data, { ...options, isImmediate: true });
   }
 
-  /** @internal Returns whether the job is serial, and so goes back only when its handler has ended. */
-  beginRelease(): boolean {
-    const isSerial = this.header("Tidings-Stop-Timeout") !== undefined;
-    if (isSerial) this.#send(".stopping", "");
+  /** @internal */
+  get isSerial(): boolean {
+    return this.header("Tidings-Stop-Timeout") !== undefined;
+  }
+
+  /** @internal A serial job goes back only when its handler has ended. */
+  beginRelease(): void {
+    if (this.isSerial) this.#send(".stopping", "");
     else this.answer(".release", "");
-    return isSerial;
   }
 
   /** @internal */
@@ -124,6 +127,9 @@ export class Job extends Envelope {
 /** The workers of this process that take jobs, or still have some. */
 const workers = new Set<Worker>();
 
+/** The serial job whose handler is running. Other handlers go without, because a context slows down every promise. */
+const serialJob = createContext<Job>();
+
 /** The jobs that the agent's workers have. A connection has one subscription to the stops of all of them. */
 export class RunningJobs implements Observer {
   reportRefusal: (error: TidingsError) => void = () => {};
@@ -131,6 +137,7 @@ export class RunningJobs implements Observer {
   readonly refusal = new Promise<TidingsError>((resolve) => (this.reportRefusal = resolve));
   readonly #connection: Connection;
   readonly #jobs = new Map<string, Job>();
+  readonly #closers = new WeakSet<Job>();
   #isListening = false;
   #isFinishing = false;
   #isClosing = false;
@@ -168,7 +175,7 @@ export class RunningJobs implements Observer {
         // The results of earlier jobs must reach the socket first, because this handler may block.
         await nextTurn();
         job.signal.throwIfAborted();
-        return inTraceOf(job, () => handler(job));
+        return inTraceOf(job, () => (job.isSerial ? serialJob.run(job, () => handler(job)) : handler(job)));
       });
       if (this.#isClosing) job.answer(".release", "");
       else answerResult(job, result);
@@ -179,8 +186,15 @@ export class RunningJobs implements Observer {
       else answerFailure(job, error, this.#isFinishing ? ".release" : ".fail");
     } finally {
       if (this.#jobs.get(key) === job) this.#jobs.delete(key);
-      if (this.#jobs.size === 0) this.#onIdle?.();
+      if (this.#isClosing && this.#isIdle()) this.#onIdle?.();
     }
+  }
+
+  /** A handler that closes the agent probably waits for that, so the agent must not wait for the handler. */
+  excuseCaller(): void {
+    const job = serialJob.getStore();
+    if (job) this.#closers.add(job);
+    if (this.#isIdle()) this.#onIdle?.();
   }
 
   /** Takes no more jobs, and returns when the running ones have ended. */
@@ -207,10 +221,11 @@ export class RunningJobs implements Observer {
     // A released job would return at once to a worker that still subscribes.
     this.#drained = Promise.all(this.#workers.map((worker) => worker.unsubscribe()));
     for (const [key, job] of this.#jobs) {
-      if (!job.beginRelease()) this.#jobs.delete(key);
+      job.beginRelease();
+      if (!job.isSerial) this.#jobs.delete(key);
       job.stop(disconnected("the agent is closed"));
     }
-    if (this.#jobs.size === 0) return undefined;
+    if (this.#isIdle()) return undefined;
     const idle = new Promise<void>((resolve) => (this.#onIdle = resolve));
     return (this.#stopped = limited(idle, { timeout: this.#connection.stopTimeout }, "the handlers").catch(() => {}));
   }
@@ -228,6 +243,10 @@ export class RunningJobs implements Observer {
 
   get #workers(): Worker[] {
     return [...workers].filter((worker) => worker.connection === this.#connection);
+  }
+
+  #isIdle(): boolean {
+    return [...this.#jobs.values()].every((job) => this.#closers.has(job));
   }
 
   #stopAll(reason: Error): void {

@@ -184,6 +184,22 @@ test("a closing agent keeps a serial key until the handler has ended", async (t)
   assert.equal((await job.result(PATIENCE)).json(), true);
 });
 
+test("a serial handler that closes its agent waits for the other handlers, but not for itself", async (t) => {
+  const agent = await agentFor(t, address);
+  const busy = await agentFor(t, address, { stopTimeout: 600_000 });
+  const events = [];
+  await busy.worker("farewell", { slots: 2 }, async (job) => {
+    job.progress("begun");
+    if (job.text() === "saves") await once(job.signal, "abort").then(() => sleep(100));
+    else await sleep(1).then(() => busy.close());
+    events.push(job.text());
+  });
+  await reports(await agent.submit("farewell", "saves", { serial: "one" }), "begun");
+  await agent.submit("farewell", "closes", { serial: "two" });
+  await eventually(() => events.length === 2);
+  assert.deepEqual(events, ["saves", "closes"]);
+});
+
 test("after SIGTERM, a worker exits although its node is frozen", async (t) => {
   const node = await NodeProcess.alone();
   const code = `await agent.worker("work", () => {});

@@ -68,6 +68,11 @@ export function sleep(milliseconds: number): Promise<void> {
   return new Promise((resolve) => startTimer(resolve, milliseconds));
 }
 
+/** Browsers cannot follow work through its awaits, so this variable never has a value. */
+export function createContext<T>(): runtime.Context<T> {
+  return { run: (_value, work) => work(), getStore: () => undefined };
+}
+
 /** Unlike a timer, a message is not delayed in a hidden tab. */
 export async function nextTurn(): Promise<void> {
   const { port1, port2 } = new MessageChannel();
