@@ -1,8 +1,9 @@
 /**
  * Claims: subscriptions that are alone on their topics.
  *
- * A `Claim` belongs to one connection and is never restored, so a reconnect cannot make a former holder the holder
- * again. A standby that loses its place begins a new `Claim`, and the program sees only the one that is granted.
+ * A `Claim` is resumed only with its own fencing number, and its end is final, so a reconnect cannot make a former
+ * holder the holder again. A standby that loses its place begins a new `Claim`, and the program sees only the one
+ * that is granted.
  */
 
 import type * as nats from "@nats-io/transport-node";
@@ -15,7 +16,7 @@ import { type Lease, Leases } from "./leases.js";
 import type { Observer } from "./link.js";
 import { Mailbox } from "./mailbox.js";
 import { Message } from "./message.js";
-import { sleep } from "./runtime.js";
+import { sleep, startTimer, stopTimer, type Timer } from "./runtime.js";
 import { abortable, type CallOptions, limited, supervise } from "./waiting.js";
 import { checked, duration } from "./wire.js";
 
@@ -61,9 +62,10 @@ const EXPIRED: End = {
 export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   readonly topic: string;
   readonly #registry: Claims;
-  readonly #epoch: number;
-  readonly #lease: Lease;
-  readonly #subscription: nats.Subscription;
+  readonly #terms: string;
+  #lease: Lease;
+  /** The subscription on the present connection. */
+  #subscription: nats.Subscription | undefined;
   /** These three are made on demand, because a claim that serves as a lock needs none of them. */
   #mailbox: Mailbox<Message> | undefined;
   #controller: AbortController | undefined;
@@ -76,17 +78,15 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   #end: End | undefined;
   #endedAt = Infinity;
   #isEndSeen = false;
+  #leaveTimer: Timer | undefined;
 
   /** @internal */
-  constructor(registry: Claims, topic: string, subject: string, ttl: number) {
-    const { link } = registry.connection;
+  constructor(registry: Claims, topic: string, terms: string, ttl: number) {
     this.topic = topic;
     this.#registry = registry;
-    this.#epoch = link.epoch;
+    this.#terms = terms;
     this.#lease = registry.leases.add(this, ttl);
-    this.#subscription = link.client.subscribe(subject, {
-      callback: (error, received) => void (error ?? this.#receive(received)),
-    });
+    this.#subscribe("tidings_claim_waits" in (registry.connection.link.client.info ?? {}) ? ",explain=true" : "");
     registry.subscribed.add(this);
   }
 
@@ -128,12 +128,12 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
 
   /** Frees the topic, and raises `ClaimLostError` if the claim was lost without the program having seen that. */
   async release({ timeout, signal }: CallOptions = {}): Promise<void> {
-    const { link, requests } = this.#registry.connection;
+    const { link, requests, resumptions } = this.#registry.connection;
     // A signal that aborts only now comes too late to stop the work.
     const wasSeen = this.#isEndSeen || this.#controller?.signal.aborted;
     const isOverlooked = !this.held && !wasSeen && this.#end !== RELEASED;
     this.leave(RELEASED);
-    if (link.isUp && link.epoch === this.#epoch) {
+    if (link.isUp && this.#subscription && !resumptions.isDetached(this)) {
       const what = `the claim on ${this.topic}`;
       // A claim on a silent node ends by itself, so a longer wait would gain nothing.
       const confirmed = limited(this.#registry.confirmReleases(), { timeout: this.#lease.ttl }, what).catch(() => {});
@@ -177,9 +177,48 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     return this.#fence > 0 && performance.now() < this.#endedAt + this.#lease.ttl;
   }
 
+  /** @internal Whether the program has this claim, and keeps it beyond the end of the connection. */
+  get isResumable(): boolean {
+    return this.#isHandedOver && this.#registry.connection.resumptions.isTracked(this);
+  }
+
+  /** @internal Whether a move would start a successor too early. A node need not resume a claim that has ended. */
+  get preventsMove(): boolean {
+    return this.#subscription !== undefined && this.keepsSuccessorWaiting && !(this.isResumable && !this.#end);
+  }
+
+  /** @internal */
+  get subscription(): nats.Subscription | undefined {
+    return this.#subscription;
+  }
+
   /** @internal A standby keeps its place unless the node says otherwise. */
   expire(): void {
-    if (this.#isHandedOver) this.#finish(EXPIRED);
+    if (this.#isHandedOver) this.#finish(this.#lease.resumeBy === undefined ? EXPIRED : DISCONNECTED);
+  }
+
+  /** @internal The NATS client would otherwise restore the subscription by itself, as a new claim. */
+  dropSubscription(): void {
+    this.#subscription?.unsubscribe();
+    this.#subscription = undefined;
+  }
+
+  /** @internal */
+  detach(deadline: number): void {
+    this.dropSubscription();
+    this.#lease.expireIfDue();
+    if (!this.#end) this.#lease = this.#registry.leases.detach(this, this.#lease, deadline);
+    if (!this.#registry.subscribed.has(this)) this.#registry.unsubscribe(this);
+  }
+
+  /** @internal */
+  resume(): void {
+    this.#subscribe(`,resume=${this.#fence}`);
+  }
+
+  /** @internal */
+  giveUp(): void {
+    this.#finish(DISCONNECTED);
   }
 
   /** @internal Tells the program to stop, and returns whether a successor waits for that. */
@@ -192,7 +231,8 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   /** @internal */
   leave(end: End): void {
     this.stop(end);
-    if (this.#registry.subscribed.delete(this)) this.#registry.unsubscribe(this.#subscription);
+    stopTimer(this.#leaveTimer);
+    if (this.#registry.subscribed.delete(this)) this.#registry.unsubscribe(this);
   }
 
   /** @internal */
@@ -211,6 +251,13 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     return next && this.held ? next : { value: undefined, done: true };
   }
 
+  #subscribe(moreTerms: string): void {
+    const subject = `${NOTICES}.${this.#terms}${moreTerms}.${this.topic}`;
+    this.#subscription = this.#registry.connection.link.client.subscribe(subject, {
+      callback: (error, received) => void (error ?? this.#receive(received)),
+    });
+  }
+
   #receive(received: nats.Msg): void {
     const { connection } = this.#registry;
     if (received.subject === NOTICES) this.#onNotice(received.json());
@@ -218,14 +265,27 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   }
 
   #onNotice(notice: Notice): void {
+    const { resumptions } = this.#registry.connection;
     if (notice.event === "extended") this.#registry.leases.extend(notice.ms);
     if (notice.event === "waiting") errors.warn(`the claim on ${this.topic} waits: ${notice.reason}`);
     if (notice.event === "lost" || notice.event === "refused") this.#finish(notice);
     if (notice.event === "held" && this.#fence === 0) {
       this.#lease.isGranted = true;
       this.#fence = notice.fence;
+      if (this.#registry.subscribed.has(this)) resumptions.track(this);
       this.#wake?.();
     }
+    if (resumptions.isDetached(this) && notice.event !== "extended" && notice.event !== "waiting")
+      this.#onResumption(notice.event === "held");
+  }
+
+  #onResumption(isHeld: boolean): void {
+    const { connection, leases, subscribed } = this.#registry;
+    if (isHeld) connection.resumptions.attach(this);
+    else connection.resumptions.forget(this);
+    if (!this.#end) leases.attach(this.#lease);
+    if (!subscribed.has(this)) this.#registry.unsubscribe(this);
+    this.reportGap("reconnected", undefined);
   }
 
   /** Tells the program of the end. The subscription stays, because it keeps the successor waiting. */
@@ -235,6 +295,8 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     this.#endedAt = performance.now();
     this.#registry.leases.remove(this, this.#lease);
     if (this.#isHandedOver && end !== RELEASED) errors.warn(this.#loss().message);
+    // A node that resumes the claim does not know of this loss, so it would wait for the release for ever.
+    if (this.isResumable && end !== RELEASED) this.#leaveTimer = startTimer(() => this.leave(end), this.#lease.ttl);
     this.#wake?.();
     this.#mailbox?.end();
     this.#mailbox = undefined;
@@ -261,8 +323,10 @@ export class Claims implements Observer {
   #isClosed = false;
   #onReleased: (() => void) | undefined;
   #drainCount = 0;
-  /** The subscriptions of released claims that wait for their drain. The node bounds their number. */
-  readonly #unsent = new Set<nats.Subscription>();
+  /** The released claims that wait for the drain of their subscriptions. The node bounds their number. */
+  readonly #unsent = new Set<Claim>();
+  /** By topic, the outcomes of the resumptions that the releases of detached claims wait for. */
+  readonly #deferred = new Map<string, Promise<unknown>>();
   #nextPing: Promise<void> | undefined;
 
   constructor(connection: Connection, barrier: Barrier) {
@@ -312,8 +376,12 @@ export class Claims implements Observer {
   }
 
   /** Under backpressure the node reads a release late, and may extend the other claims on its subscription. */
-  unsubscribe(subscription: nats.Subscription): void {
-    this.#unsent.add(subscription);
+  unsubscribe(claim: Claim): void {
+    const { resumptions } = this.connection;
+    if (resumptions.isDetached(claim)) {
+      const outcome = resumptions.outcome(claim).then(() => this.#deferred.delete(claim.topic));
+      this.#deferred.set(claim.topic, outcome);
+    } else this.#unsent.add(claim);
     this.#sendReleases();
     if (this.subscribed.size === 0) this.#onReleased?.();
   }
@@ -324,13 +392,14 @@ export class Claims implements Observer {
       this.#drainCount--;
       this.#sendReleases();
     };
-    for (const subscription of this.#unsent) {
+    for (const claim of this.#unsent) {
       if (hasOthers && this.#drainCount >= DRAINS_MAX) return;
-      this.#unsent.delete(subscription);
-      if (hasOthers) {
+      this.#unsent.delete(claim);
+      if (hasOthers && claim.subscription) {
         this.#drainCount++;
-        subscription.drain().then(drained, drained);
-      } else subscription.unsubscribe();
+        claim.subscription.drain().then(drained, drained);
+      } else claim.subscription?.unsubscribe();
+      this.connection.resumptions.forgetOnceConfirmed(claim);
     }
   }
 
@@ -346,9 +415,8 @@ export class Claims implements Observer {
     return (this.#nextPing ??= Promise.resolve().then(confirm));
   }
 
-  /** Closing the connection would start the successors of holders that have not stopped their work yet. */
   isBusy(): boolean {
-    for (const claim of this.subscribed) if (claim.keepsSuccessorWaiting) return true;
+    for (const claim of this.subscribed) if (claim.preventsMove) return true;
     return false;
   }
 
@@ -356,9 +424,18 @@ export class Claims implements Observer {
     for (const claim of this.subscribed) claim.reportGap(reason, count);
   }
 
-  /** The NATS client would otherwise restore the subscriptions by itself. */
+  /** Standbys leave first, because nobody would resume a claim that the node grants just before the connection ends. */
+  moving(): void {
+    for (const claim of this.subscribed) if (claim.fence === 0) claim.leave(DISCONNECTED);
+    this.connection.link.whenReady(this.#wakeAll);
+  }
+
   disconnected(): void {
-    for (const claim of this.subscribed) claim.leave(DISCONNECTED);
+    this.#sendReleases();
+    for (const claim of this.subscribed) {
+      claim.dropSubscription();
+      if (!claim.isResumable) claim.leave(DISCONNECTED);
+    }
   }
 
   reconnected(): void {
@@ -384,6 +461,8 @@ export class Claims implements Observer {
   async #standBy(topic: string, terms: string, ttl: number, waitForAll: boolean, signal: AbortSignal) {
     const { link } = this.connection;
     // The claim must not overtake an earlier release of its topic.
+    const deferred = this.#deferred.get(topic);
+    if (deferred) await abortable(deferred, signal);
     if (this.#unsent.size > 0) await abortable(this.confirmReleases(), signal);
     for (;;) {
       const { epoch } = link;
@@ -392,8 +471,7 @@ export class Claims implements Observer {
         await this.#nextConnection(signal);
         continue;
       }
-      const explain = "tidings_claim_waits" in (link.client.info ?? {}) ? ",explain=true" : "";
-      const claim = new Claim(this, topic, `${NOTICES}.${terms}${explain}.${topic}`, ttl);
+      const claim = new Claim(this, topic, terms, ttl);
       const end = await claim.waitForTurn(waitForAll, signal);
       if (!end) return claim;
       if (end.code === "draining" || end.code === "ended") this.#drainedEpoch = epoch;

@@ -8,6 +8,7 @@ import { disconnected, errorOf, invalid, type Refusal, TidingsError, warn } from
 import { type Gap, type GapHandler, reportGap } from "./gaps.js";
 import { Link, type Observer } from "./link.js";
 import { headersOf, type RequestOptions, Requests } from "./requests.js";
+import { Resumptions } from "./resuming.js";
 import { bytesOf, randomNumber } from "./runtime.js";
 import { Tokens } from "./tokens.js";
 import { type CallOptions, limited, Turns } from "./waiting.js";
@@ -28,21 +29,27 @@ export interface Listener {
   queue?: string | undefined;
   /** The encoded metadata with which the subscription begins on each connection. `setMetadata` changes it. */
   metadata?: string;
+  /** A worker is restored in the same write as its resumed jobs, so that the node gives their slots to no others. */
+  isWorker?: boolean;
   /** Must not throw, because that would end the client's reading from the socket. */
   receive(message: nats.Msg): void;
   /** The node has refused the subscription, or has ended it because the permissions have changed. */
   refused(error: TidingsError): void;
 }
 
+/** Whether the SDK restores the subscription after a reconnect, rather than the NATS client. */
+const isRestoredBySdk = (listener: Listener) => Boolean(listener.metadata || listener.isWorker);
+
 export class Connection implements Observer {
   readonly link: Link;
   readonly requests: Requests;
+  readonly resumptions: Resumptions;
   readonly answerOn: string[];
   readonly stopTimeout: number;
   /** Equal for the agents that have connected to the same nodes with the same name and credentials. */
   readonly login: string;
   readonly #options: ConnectOptions;
-  /** A listener with metadata has no subscription while the link is down. */
+  /** A listener that the SDK restores has no subscription while the link is down. */
   readonly #listeners = new Map<Listener, nats.Subscription | undefined>();
   /** The listeners that go on without their metadata if a node refuses it. */
   readonly #restored = new WeakSet<Listener>();
@@ -64,7 +71,9 @@ export class Connection implements Observer {
     const tokens = typeof token === "function" ? new Tokens(token) : undefined;
     // An empty token overrides the one in the environment.
     const login = typeof token === "function" ? { ...(await tokens?.prepare(options.timeout)), token: "" } : { token };
-    const connection = new Connection(await dial({ ...options, ...login }, server), options);
+    let isUrgent = () => false;
+    const connection = new Connection(await dial({ ...options, ...login }, () => isUrgent(), server), options);
+    isUrgent = () => connection.resumptions.isUrgent;
     void tokens?.maintain(connection.link, connection.requests);
     try {
       await connection.requests.ping({});
@@ -79,10 +88,11 @@ export class Connection implements Observer {
     this.link = new Link(client, options.reconnect ?? true, () => this.requests.hasOpen);
     this.#options = { ...options };
     this.requests = new Requests(this.link, nats.createInbox(options.inboxPrefix), options.timeout);
+    this.resumptions = new Resumptions(this.link);
     this.answerOn = [options.answerOn ?? "_INBOX."].flat();
     this.stopTimeout = options.stopTimeout ?? STOP_TIMEOUT_MS;
     this.login = JSON.stringify([options.servers, options.name, options.scope, options.user, options.token]);
-    this.link.observers.add(this.requests).add(this);
+    this.link.observers.add(this.requests).add(this).add(this.resumptions);
 
     // The client restores subscriptions in this order, so these are in effect before the first message arrives.
     const subscribe = (subject: string, receive: Listener["receive"]) =>
@@ -112,7 +122,7 @@ export class Connection implements Observer {
   /** Subscribes. A refusal arrives before the answer to the next ping. */
   listen(listener: Listener): void {
     this.link.checkOpen();
-    if (listener.metadata && !this.link.isUp) this.#listeners.set(listener, undefined);
+    if (isRestoredBySdk(listener) && !this.link.isUp) this.#listeners.set(listener, undefined);
     else this.#subscribe(listener);
     const siblings = this.#listenersBySubject.get(listener.subject) ?? new Set();
     this.#listenersBySubject.set(listener.subject, siblings.add(listener));
@@ -228,9 +238,8 @@ export class Connection implements Observer {
 
   disconnected(): void {
     this.#noteLoss(this.link.unflushedCount);
-    // The client would restore these subscriptions by itself, without their metadata.
     for (const [listener, subscription] of this.#listeners) {
-      if (!listener.metadata) continue;
+      if (!isRestoredBySdk(listener)) continue;
       subscription?.unsubscribe();
       this.#listeners.set(listener, undefined);
     }
@@ -238,7 +247,7 @@ export class Connection implements Observer {
 
   reconnected(): void {
     for (const [listener, subscription] of this.#listeners) {
-      if (subscription || !listener.metadata) continue;
+      if (subscription) continue;
       this.#restored.add(listener);
       try {
         this.#subscribe(listener);
@@ -249,7 +258,7 @@ export class Connection implements Observer {
   }
 
   #restoreWithoutMetadata(listener: Listener, error: TidingsError): void {
-    if (this.link.client.isClosed()) return;
+    if (this.link.client.isClosed() || this.link.client.isDraining()) return;
     warn(`cannot restore the metadata of ${listener.subject}: ${error.message}`);
     listener.metadata = "";
     this.#listeners.get(listener)?.unsubscribe();
@@ -262,17 +271,18 @@ export class Connection implements Observer {
 
   async #flushAndClose(options: CallOptions): Promise<void> {
     try {
-      await limited(this.#windDown(), options, "the last flush");
+      await limited(this.#windDown(options), options, "the last flush");
     } finally {
       await this.link.close();
     }
     this.#raiseUnreported();
   }
 
-  async #windDown(): Promise<void> {
+  async #windDown({ timeout }: CallOptions): Promise<void> {
     const stopping = [...this.link.observers].flatMap((observer) => observer.stopping?.() ?? []);
     if (stopping.length > 0) await Promise.all(stopping);
     await Promise.all([...this.link.observers].map((observer) => observer.closing?.()));
+    await this.resumptions.deliver(timeout);
     // A failed ping matters only if messages are at stake, and `closed` notes those.
     if (this.link.isUp || this.#unsentCount > 0)
       await this.requests.ping({ isImmediate: this.#unsentCount === 0 }).catch(() => {});

@@ -3,7 +3,7 @@
 import * as nats from "@nats-io/transport-node";
 import { DeniedError, describe, disconnected, invalid, TidingsError, UnavailableError } from "./errors.js";
 import type { GapOptions } from "./gaps.js";
-import { environment } from "./runtime.js";
+import { environment, randomNumber } from "./runtime.js";
 import { connectByTcp } from "./tcp.js";
 
 /** Returns a token, for example from your backend. The agent calls it for each connection, and before an expiry. */
@@ -50,9 +50,17 @@ const DEFAULTS = {
   // A node that has gone silent is given up after about 30 s.
   pingInterval: 10_000,
 } satisfies nats.NodeConnectionOptions;
+/** The pause between attempts to reconnect is between one and two times this while there is work to resume. */
+const URGENT_PAUSE_MS = 50;
+/** A program that passes one of these options has chosen its own pauses, or counts on their length. */
+const PACING = ["reconnectTimeWait", "reconnectJitter", "reconnectJitterTLS", "maxReconnectAttempts"];
 
 /** A `server` replaces the addresses in the options, but their credentials and their demand for TLS still apply. */
-export async function dial(options: DialOptions, server?: nats.Server): Promise<nats.NatsConnection> {
+export async function dial(
+  options: DialOptions,
+  isUrgent: () => boolean,
+  server?: nats.Server,
+): Promise<nats.NatsConnection> {
   const addresses = parseAddresses(options.servers ?? (environment("TIDINGS_SERVER") || DEFAULT_PORT));
   const given = Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
   const settings: nats.NodeConnectionOptions = {
@@ -62,6 +70,9 @@ export async function dial(options: DialOptions, server?: nats.Server): Promise<
     timeout: Math.min(options.timeout ?? ATTEMPT_MS, ATTEMPT_MS),
   };
   if (addresses.some((address) => address.protocol === "tls:")) settings.tls ??= {};
+  if (options.reconnect ?? true) settings.authenticator = [settings.authenticator ?? [], newResumeKey()].flat();
+  if (!PACING.some((name) => name in given))
+    settings.reconnectDelayHandler ??= () => reconnectPause(isUrgent(), Boolean(settings.tls));
   const targets = server ? [parseAddress(server.src)] : addresses;
   const connecting = addresses.some(isWebSocket)
     ? connectByWebSocket(targets, settings)
@@ -73,6 +84,18 @@ export async function dial(options: DialOptions, server?: nats.Server): Promise<
     throw new UnavailableError("unavailable", `${problem}; upgrade it, or connect to another address`);
   }
   return client;
+}
+
+/** The client adds whatever an authenticator returns to its CONNECT. */
+function newResumeKey(): nats.Authenticator {
+  const key = Array.from({ length: 3 }, () => randomNumber().toString(16).padStart(12, "0")).join("");
+  return () => ({ tidings_resume_key: key }) as unknown as nats.Auth;
+}
+
+/** Without urgency, the jitter is the client's own, which spreads the TLS handshakes of many agents. */
+function reconnectPause(isUrgent: boolean, hasTls: boolean): number {
+  if (isUrgent) return URGENT_PAUSE_MS * (1 + Math.random());
+  return DEFAULTS.reconnectTimeWait + Math.random() * (hasTls ? 1_000 : 100);
 }
 
 function connectByWebSocket(addresses: URL[], settings: nats.NodeConnectionOptions): Promise<nats.NatsConnection> {

@@ -4,8 +4,9 @@ import type { Job, JobStream, NextStream } from "./answers.js";
 import type { Connection } from "./connection.js";
 import { JobFailedError, MissingChunksError, StreamFailedError, UnknownTargetError } from "./errors.js";
 import type { Requests } from "./requests.js";
-import { sleep } from "./runtime.js";
+import { sleep, startTimer, stopTimer, type Timer } from "./runtime.js";
 import { Chunk, type FollowOptions, type StreamReaders } from "./streams.js";
+import { onAbort } from "./waiting.js";
 import { decodeBytes } from "./wire.js";
 
 export interface JobFollowOptions extends FollowOptions {
@@ -18,11 +19,13 @@ type EndedJob = Job & { state: Exclude<Job["state"], "waiting" | "running"> };
 /** How long the node holds one request about a job. It cannot tell when the agent has stopped waiting. */
 export const WAIT_MS = 10_000;
 const RESUME_PAUSE_MS = 100;
+/** A reader that has waited this long for a chunk asks whether the job has a newer stream. */
+const SILENCE_MS = 2_000;
 
 /** A part of a job's output. Its `offset` counts the chunks of the same attempt before it. */
 export class JobChunk extends Chunk {
   readonly attempt: number;
-  /** Whether another attempt begins with this chunk, so that all earlier chunks are void. */
+  /** Whether the output begins again with this chunk, so that all earlier chunks are void. */
   readonly restarts: boolean;
   /** Whether this is the job's result, which takes the place of output that has expired. */
   readonly isResult: boolean;
@@ -65,7 +68,7 @@ export async function* followJob(
     else offset = 0;
     current = next;
     try {
-      for await (const chunk of readers.follow(next.stream, { ...options, offset }, id)) {
+      for await (const chunk of followUntilReplaced(readers, id, next.stream, { ...options, offset })) {
         yield new JobChunk(chunk, next.attempt, source !== undefined && source !== next.stream);
         source = next.stream;
         offset = chunk.offset + 1;
@@ -77,6 +80,40 @@ export async function* followJob(
       else if (error instanceof UnknownTargetError) end = "removed";
       else throw error;
     }
+  }
+}
+
+/** A stream on a crashed node is aborted only after the hold, but its attempt may have resumed long before. */
+async function* followUntilReplaced(
+  readers: StreamReaders,
+  id: string,
+  stream: string,
+  options: FollowOptions,
+): AsyncGenerator<Chunk, void, undefined> {
+  const reading = new AbortController();
+  const { signal } = reading;
+  const stopListening = onAbort(options.signal, (reason) => reading.abort(reason));
+  let timer: Timer | undefined;
+  const check = async () => {
+    const fired = timer;
+    const latest = await nextStream(readers.connection.requests, id, undefined, signal).catch(() => {});
+    if (timer !== fired || signal.aborted) return;
+    const isReplaced = latest && "stream" in latest && latest.stream !== stream;
+    if (isReplaced) reading.abort(new StreamFailedError(stream, "aborted"));
+    else timer = startTimer(check, SILENCE_MS);
+  };
+  try {
+    timer = startTimer(check, SILENCE_MS);
+    for await (const chunk of readers.follow(stream, { ...options, signal }, id)) {
+      stopTimer(timer);
+      timer = undefined;
+      yield chunk;
+      timer = startTimer(check, SILENCE_MS);
+    }
+  } finally {
+    stopTimer(timer);
+    stopListening();
+    reading.abort();
   }
 }
 

@@ -142,8 +142,8 @@ export class JobHandle {
   }
 
   /**
-   * Reads what the worker writes, until the job has ended. If a chunk `restarts`, it begins the output of another
-   * attempt. Raises `JobFailedError` unless the job is done, and `MissingChunksError` as `Agent.follow` does.
+   * Reads what the worker writes, until the job has ended. If a chunk `restarts`, it replaces the output so
+   * far. Raises `JobFailedError` unless the job is done, and `MissingChunksError` as `Agent.follow` does.
    * If the whole output has expired, the last chunk `isResult`.
    */
   follow(options: JobFollowOptions = {}): AsyncGenerator<JobChunk, void, undefined> {

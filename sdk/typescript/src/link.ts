@@ -9,12 +9,14 @@ import * as nats from "@nats-io/transport-node";
 import type { Encoded } from "./encoding.js";
 import { DeniedError, describe, disconnected, TidingsError, TooLargeError, warn } from "./errors.js";
 import type { Gap } from "./gaps.js";
-import { startTimer } from "./runtime.js";
+import { bytesOf, startTimer } from "./runtime.js";
 
 /** A part of the agent that has state on the node. None of its methods may throw. */
 export interface Observer {
   /** Whether a move to another node would interrupt work. */
   isBusy?(): boolean;
+  /** The agent is about to leave its node. The move may still be called off, and the link is then ready again. */
+  moving?(): void;
   disconnected?(): void;
   /** The client has subscribed again on a new connection. */
   reconnected?(): void;
@@ -42,13 +44,16 @@ export class Link {
   readonly ended: Promise<TidingsError | undefined>;
   /** Numbers the connections. A reply subject of the node has a meaning only on the connection that got it. */
   #epoch = 0;
-  #node: string;
+  /** The node's INFO at the start of the connection. The client forgets it while there is no connection. */
+  #info: nats.ServerInfo | undefined;
   #isUp = true;
   #isReady = true;
   /** A node announces its drain only once, and its later descriptions of itself omit it. */
   #isDrainAnnounced = false;
   #infoAtLastPing: nats.ServerInfo | undefined;
   #wakeMove: (() => void) | undefined;
+  /** Tells the node that the end of this connection does not free the agent's work. */
+  #moveNotice: nats.Subscription | undefined;
   #closeCause: Error | undefined;
   #failure: TidingsError | undefined;
   /** Counts the posted messages, and those of them that were flushed or belong to an earlier connection. */
@@ -61,14 +66,19 @@ export class Link {
 
   constructor(client: nats.NatsConnection, mayReconnect: boolean, hasOpenRequests: () => boolean) {
     this.client = client;
-    this.#node = client.info?.server_name ?? "";
+    this.#info = client.info;
     this.#mayReconnect = mayReconnect;
     this.#hasOpenRequests = hasOpenRequests;
     this.ended = this.#followStatus();
   }
 
   get node(): string {
-    return this.#node;
+    return this.#info?.server_name ?? "";
+  }
+
+  /** Whether the node keeps the agent's work for its next connection, and takes up that of earlier ones. */
+  get canResume(): boolean {
+    return this.#mayReconnect && "tidings_resume" in (this.#info ?? {});
   }
 
   get epoch(): number {
@@ -132,11 +142,14 @@ export class Link {
     try {
       this.client.publish(subject, data, options);
     } catch (cause) {
-      if (!(cause instanceof nats.InvalidArgumentError)) throw this.closedError();
-      const problem = `payload and headers exceed the limit of ${this.client.info?.max_payload} bytes`;
-      const advice = "write large data to a stream in smaller parts, or raise limits.payload_bytes_max";
-      throw new TooLargeError("too_large", `${problem}; ${advice}`, { cause });
+      throw cause instanceof nats.InvalidArgumentError ? this.#tooLarge({ cause }) : this.closedError();
     }
+  }
+
+  /** Throws if the last node would not have taken this payload, which is to be sent later. */
+  checkSize(data: Encoded): void {
+    const { length } = typeof data === "string" ? bytesOf(data) : data;
+    if (length > (this.#info?.max_payload ?? Infinity)) throw this.#tooLarge();
   }
 
   /** Sends a message that only a flush confirms. */
@@ -163,6 +176,12 @@ export class Link {
     this.#closeCause ??= cause;
     await this.client.close();
     await this.ended;
+  }
+
+  #tooLarge(options?: ErrorOptions): TooLargeError {
+    const problem = `payload and headers exceed the limit of ${(this.client.info ?? this.#info)?.max_payload} bytes`;
+    const advice = "write large data to a stream in smaller parts, or raise limits.payload_bytes_max";
+    return new TooLargeError("too_large", `${problem}; ${advice}`, options);
   }
 
   async #followStatus(): Promise<TidingsError | undefined> {
@@ -195,23 +214,26 @@ export class Link {
 
   #goDown(): void {
     // A link that is not ready is moving on purpose, or has just come back from a loss that was reported.
-    if (this.#isReady) warn(`lost the connection to the node ${this.#node}`);
+    if (this.#isReady) warn(`lost the connection to the node ${this.node}`);
     this.#isUp = this.#isReady = false;
     this.#epoch++;
+    this.#moveNotice?.unsubscribe();
     for (const observer of [...this.observers]) observer.disconnected?.();
     this.#settledCount = this.#postedCount;
   }
 
   async #restore(): Promise<void> {
     this.#isUp = true;
-    this.#node = this.client.info?.server_name ?? this.#node;
+    this.#info = this.client.info ?? this.#info;
     for (const observer of [...this.observers]) observer.reconnected?.();
     // Learn first which subscriptions the node refuses, because requests need the one for their answers.
     if (!(await this.flush())) return;
-    this.#resume();
+    this.#becomeReady();
   }
 
-  #resume(): void {
+  #becomeReady(): void {
+    this.#moveNotice?.unsubscribe();
+    this.#moveNotice = undefined;
     this.#isReady = true;
     for (const operation of this.#waiting) operation();
     this.#waiting.clear();
@@ -232,9 +254,12 @@ export class Link {
     this.#isReady = false;
     const deadline = performance.now() + MOVE_GRACE_MS;
     if (!(await waitWhile(() => !isBusy() && this.#hasOpenRequests() && performance.now() < deadline))) return;
+    if (this.client.isDraining()) return;
+    for (const observer of this.observers) observer.moving?.();
+    if (this.canResume) this.#moveNotice = this.client.subscribe("$TIDINGS.moving", { callback() {} });
     if (!(await this.flush())) return;
     // A request that was under way may have opened a stream, and other calls must not wait for its end.
-    if (isBusy()) this.#resume();
+    if (isBusy()) this.#becomeReady();
     else await this.client.reconnect().catch(() => {});
   }
 }

@@ -4,11 +4,11 @@ import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { StopEvent } from "./answers.js";
 import { type Connection, type Listener, STOP_TIMEOUT_MS } from "./connection.js";
 import { ChunkEncoder, encode, type Encoded } from "./encoding.js";
-import { describe, disconnected, invalid, StreamStoppedError, TidingsError, warn } from "./errors.js";
-import type { Link, Observer } from "./link.js";
+import * as errors from "./errors.js";
+import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js";
+import type { Observer } from "./link.js";
 import { Envelope } from "./message.js";
-import type { Requests } from "./requests.js";
-import { createContext, nextTurn } from "./runtime.js";
+import { bytesOf, createContext, nextTurn } from "./runtime.js";
 import { inTraceOf } from "./tracing.js";
 import { type CallOptions, limited, Turns } from "./waiting.js";
 import { checked, duration, encodeHeaders } from "./wire.js";
@@ -46,47 +46,91 @@ export class RetryAfter extends Error {
 
 /** A node keeps about this much of an error or a progress report. */
 const TEXT_LENGTH_MAX = 2_048;
+/** An attempt keeps this much of its output, to write it again after a resumption. Beyond that it cannot resume. */
+const OUTPUT_BYTES_MAX = 4 << 20;
+const CHUNK_OVERHEAD_BYTES = 64;
+
+interface Answer {
+  suffix: "" | ".fail" | ".reject" | ".release";
+  data: Encoded;
+  headers?: MsgHdrs | undefined;
+}
+
+const RELEASE: Answer = { suffix: ".release", data: "" };
+
+/** The program may reuse its buffer. */
+const copyOf = (data: Encoded) => (typeof data === "string" ? data : bytesOf(data));
 
 /** One attempt at a job. */
 export class Job extends Envelope {
   readonly id: string;
   /** It is greater than 1 if a worker may have begun the job before. */
   readonly attempt: number;
-  readonly #link: Link;
-  readonly #requests: Requests;
-  readonly #epoch: number;
+  readonly #connection: Connection;
   readonly #encoder = new ChunkEncoder();
   readonly #stopped = new AbortController();
-  #isAnswered = false;
+  /** The reply subject has a meaning only on the connection with this epoch. */
+  #reply: string | undefined;
+  #epoch: number;
+  #resumption: Listener | undefined;
+  /** A resumption repeats the output, the last progress report and the answer. */
+  #output: Encoded[] | undefined;
+  #outputBytes = 0;
+  #progress: string | undefined;
+  #answer: Answer | undefined;
+  /** The job then goes back, whatever the handler answers. */
+  #isGivenUp = false;
+  #wasDetached = false;
 
   /** @internal */
-  constructor(received: Msg, { link, requests }: Connection) {
+  constructor(received: Msg, connection: Connection) {
     super(received);
     this.id = this.header("Tidings-Job") ?? "";
     this.attempt = Number(this.header("Tidings-Attempt"));
-    this.#link = link;
-    this.#requests = requests;
-    this.#epoch = link.epoch;
+    this.#connection = connection;
+    this.#reply = received.reply;
+    this.#epoch = connection.link.epoch;
+    if (this.header("Tidings-Resumable") !== undefined) connection.resumptions.track(this);
+    if (connection.resumptions.isTracked(this)) this.#output = [];
   }
 
-  /** Aborts when the job is cancelled, passes its deadline or goes to another worker, and when the connection ends. */
+  /** Aborts when the job is cancelled, passes its deadline or goes to another worker, and when it cannot be resumed. */
   get signal(): AbortSignal {
     return this.#stopped.signal;
   }
 
   /** Reports that the work goes on. The job's deadline begins again. */
   progress(text = ""): void {
-    this.#send(".progress", String(text).slice(0, TEXT_LENGTH_MAX));
+    if (this.#answer) return;
+    const { link } = this.#connection;
+    const progress = String(text).slice(0, TEXT_LENGTH_MAX);
+    this.#send(".progress", progress);
+    this.#progress = progress;
     // Only a flush writes to the socket while the handler blocks the event loop.
-    if (this.#link.isUp) void this.#link.flush();
+    if (link.isUp) void link.flush();
   }
 
   /** Adds a chunk to the output of this attempt, which others can `follow`. The job's deadline begins again. */
   async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
+    const { link, requests, resumptions } = this.#connection;
     this.signal.throwIfAborted();
-    if (this.#isAnswered) throw invalid(`the attempt at the job ${this.id} has already ended`);
+    options.signal?.throwIfAborted();
+    if (this.#answer) throw invalid(`the attempt at the job ${this.id} has already ended`);
     const data = this.#encoder.encode(chunk);
-    await this.#requests.call(`${this.received.reply}.write`, data, { ...options, isImmediate: true });
+    if (resumptions.isDetached(this)) {
+      link.checkSize(data);
+      this.#keep(data);
+      if (this.#outputBytes <= OUTPUT_BYTES_MAX) return;
+      await limited(resumptions.outcome(this), options, `the resumption of the job ${this.id}`);
+      return this.signal.throwIfAborted();
+    }
+    try {
+      const request = { ...options, isImmediate: true, onSent: () => this.#keep(data) };
+      await requests.call(`${this.#reply}.write`, data, request);
+    } catch (error) {
+      const isRepeated = error instanceof errors.DisconnectedError && resumptions.isDetached(this) && !this.#isGivenUp;
+      if (!isRepeated) throw error;
+    }
   }
 
   /** @internal */
@@ -94,10 +138,16 @@ export class Job extends Envelope {
     return this.header("Tidings-Stop-Timeout") !== undefined;
   }
 
+  /** @internal Whether this error comes from a request or a stream that has ended with the job's former connection. */
+  isInterruptedBy(error: unknown): boolean {
+    const isAborted = error instanceof errors.StreamFailedError && error.state === "aborted";
+    return this.#wasDetached && (isAborted || error instanceof errors.DisconnectedError);
+  }
+
   /** @internal A serial job goes back only when its handler has ended. */
   beginRelease(): void {
-    if (this.isSerial) this.#send(".stopping", "");
-    else this.answer(".release", "");
+    if (!this.isSerial) this.answer(".release", "");
+    else if (!this.#answer) this.#send(".stopping", "");
   }
 
   /** @internal */
@@ -106,21 +156,91 @@ export class Job extends Envelope {
   }
 
   /** @internal */
-  answer(suffix: "" | ".fail" | ".reject" | ".release", data: Encoded): void {
-    this.#send(suffix, data);
-    this.#isAnswered = true;
+  answer(suffix: Answer["suffix"], data: Encoded, headers?: MsgHdrs): void {
+    if (this.#answer) return;
+    const answer = { suffix, data: copyOf(data), headers };
+    this.#sendAnswer(answer);
+    this.#answer = answer;
   }
 
   /** @internal */
   postpone(delay: number): void {
-    this.#send(".release", "", encodeHeaders(undefined, { "Tidings-After": duration(delay) }));
-    this.#isAnswered = true;
+    this.answer(".release", "", encodeHeaders(undefined, { "Tidings-After": duration(delay) }));
+  }
+
+  /** @internal */
+  detach(): void {
+    this.#wasDetached = true;
+    if (this.#resumption) this.#connection.drop(this.#resumption);
+    if (!this.#output) this.#giveBack("the connection broke, and the job's output is too long to be written again");
+  }
+
+  /** @internal */
+  resume(): void {
+    const { resumptions } = this.#connection;
+    const refused = ({ message }: Error) => {
+      if (!this.#answer) this.stop(new TidingsError("stopped", `the job was stopped: ${message}`));
+      resumptions.forget(this);
+    };
+    const listener: Listener = {
+      subject: `$TIDINGS.job.resume.${this.id}.${this.attempt}.${this.topic}`,
+      receive: (message) => {
+        this.#connection.drop(listener);
+        if (message.reply) this.#attach(message.reply);
+        else refused(errors.errorOf(message.json()));
+      },
+      refused,
+    };
+    this.#connection.listen((this.#resumption = listener));
+  }
+
+  /** @internal A handler that has ended in time keeps its answer, which a node may still accept. */
+  giveUp(): void {
+    if (!this.#answer) this.#giveBack("the connection broke, so the job goes to another worker");
+  }
+
+  #giveBack(reason: string): void {
+    this.#isGivenUp = true;
+    this.#output = undefined;
+    if (!this.#answer) this.stop(disconnected(reason));
+  }
+
+  #attach(reply: string): void {
+    const { link, resumptions } = this.#connection;
+    this.#reply = reply;
+    this.#epoch = link.epoch;
+    resumptions.attach(this);
+    try {
+      for (const data of this.#output ?? []) this.#send(".write", data);
+      if (this.#progress !== undefined) this.#send(".progress", this.#progress);
+      if (this.#answer) this.#sendAnswer(this.#answer);
+    } catch (error) {
+      // This node has a smaller limit for payloads than the last one.
+      this.#giveBack(describe(error));
+      if (this.#answer) this.#sendAnswer(RELEASE);
+    }
+    if (this.#outputBytes > OUTPUT_BYTES_MAX) this.#output = undefined;
+  }
+
+  /** A detached attempt keeps even a chunk that exceeds the limit, and its handler waits. */
+  #keep(data: Encoded): void {
+    this.#outputBytes += data.length + CHUNK_OVERHEAD_BYTES;
+    const fits = this.#outputBytes <= OUTPUT_BYTES_MAX || this.#connection.resumptions.isDetached(this);
+    if (fits) this.#output?.push(copyOf(data));
+    else this.#output = undefined;
+  }
+
+  #sendAnswer(answer: Answer): void {
+    const { suffix, data, headers } = this.#isGivenUp ? RELEASE : answer;
+    this.#send(suffix, data, headers);
+    this.#connection.resumptions.forgetOnceConfirmed(this);
   }
 
   #send(suffix: string, data: Encoded, headers?: MsgHdrs): void {
-    // The reply subject has a meaning only on the connection that got the job.
-    if (this.#isAnswered || this.#link.epoch !== this.#epoch || this.#link.client.isClosed()) return;
-    this.#link.send(this.received.reply + suffix, data, headers && { headers });
+    const { link, resumptions } = this.#connection;
+    if (resumptions.isDetached(this)) link.checkSize(data);
+    else if (link.epoch === this.#epoch && !link.client.isClosed())
+      link.send(this.#reply + suffix, data, headers && { headers });
   }
 }
 
@@ -208,7 +328,12 @@ export class RunningJobs implements Observer {
   }
 
   disconnected(): void {
-    this.#stopAll(disconnected("the connection broke, so the job goes to another worker"));
+    for (const [key, job] of this.#jobs) {
+      if (this.#connection.resumptions.isTracked(job)) continue;
+      job.giveUp();
+      this.#jobs.delete(key);
+    }
+    if (this.#isIdle()) this.#onIdle?.();
   }
 
   /**
@@ -237,7 +362,9 @@ export class RunningJobs implements Observer {
   }
 
   closed(): void {
-    this.#stopAll(disconnected("the agent is closed"));
+    for (const job of this.#jobs.values()) job.stop(disconnected("the agent is closed"));
+    this.#jobs.clear();
+    this.#onIdle?.();
     for (const worker of this.#workers) workers.delete(worker);
   }
 
@@ -247,12 +374,6 @@ export class RunningJobs implements Observer {
 
   #isIdle(): boolean {
     return [...this.#jobs.values()].every((job) => this.#closers.has(job));
-  }
-
-  #stopAll(reason: Error): void {
-    for (const job of this.#jobs.values()) job.stop(reason);
-    this.#jobs.clear();
-    this.#onIdle?.();
   }
 }
 
@@ -268,9 +389,12 @@ function answerResult(job: Job, result: unknown): void {
 }
 
 function answerFailure(job: Job, error: unknown, retry: ".fail" | ".release" = ".fail"): void {
-  // A retry would write the answer that a reader has stopped. An `AbortError` has the signal's reason as its cause.
-  const isStopped = [error, (error as Error | undefined)?.cause].some((cause) => cause instanceof StreamStoppedError);
-  const isRejected = error instanceof Reject || isStopped;
+  // An `AbortError` has the signal's reason as its cause.
+  const causes = [error, (error as Error | undefined)?.cause];
+  // A retry would write the answer that a reader has stopped.
+  const isRejected = error instanceof Reject || causes.some((cause) => cause instanceof errors.StreamStoppedError);
+  // The restart of a node must not use up the job's attempts.
+  if (causes.some((cause) => job.isInterruptedBy(cause))) retry = ".release";
   if (!isRejected && !job.signal.aborted) {
     const cause = (error instanceof Error && error.stack) || describe(error);
     warn(`attempt ${job.attempt} at the job ${job.id} on ${job.topic} has failed: ${cause}`);
@@ -335,6 +459,7 @@ export class Worker implements AsyncDisposable {
     this.#handler = handler;
     this.#listener = {
       subject: `$TIDINGS.job.work.${slotCount}.${pattern}`,
+      isWorker: true,
       receive: (received) => {
         const running = jobs.run(new Job(received, connection), slots, handler);
         this.#running.add(running);

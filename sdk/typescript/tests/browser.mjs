@@ -7,7 +7,17 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { after, test } from "node:test";
 import { programOf } from "./pages.mjs";
-import { agentFor, eventually, freeAddress, newDirectory, NodeProcess, run, SECRET, tokenFor } from "./support.mjs";
+import {
+  agentFor,
+  eventually,
+  freeAddress,
+  newDirectory,
+  NodeProcess,
+  PATIENCE,
+  run,
+  SECRET,
+  tokenFor,
+} from "./support.mjs";
 
 const { CHECKOUT, CHROMIUM = "chromium", PINNED_MODULES } = process.env;
 const GUIDE = `${CHECKOUT}/docs/guides/browsers.md`;
@@ -61,6 +71,20 @@ test("the page of the guide shows who is online, and shows and stops an answer",
   await page.click("button");
   await page.getByText("21 °C [stopped]").waitFor();
   await eventually(() => writer.signal.aborted);
+});
+
+test("a tab that is reloaded or closed frees its claims", async (t) => {
+  const agent = await agentFor(t, node.webSocket, { token: "backend" });
+  const tab = await browser.newPage();
+  const hold = async (servers) => {
+    globalThis.claim = await (await globalThis.connect({ servers, token: "backend" })).claim("tab", { ttl: 3_600_000 });
+  };
+  for (const end of ["reload", "close"]) {
+    await tab.goto(page.url());
+    await tab.evaluate(hold, node.webSocket);
+    await tab[end]();
+    await (await agent.claim("tab", PATIENCE)).release();
+  }
 });
 
 test("messages, claims, jobs and timeouts work in a browser over wss", async () => {

@@ -101,7 +101,7 @@ test("a blocked loop loses its claims and cannot overlook that", async (t) => {
   assert.ok((await standby).fence > lasting.fence);
 });
 
-test("a holder notices a frozen or dead node, and only the standby goes on", async (t) => {
+test("a holder notices a frozen node, and one that has forgotten it, and only the standby goes on", async (t) => {
   const node = await NodeProcess.alone();
   const agent = await agentFor(t, node.address, { pingInterval: LONG.ttl });
   const lasting = await agent.claim("lasting", LONG);
@@ -111,16 +111,17 @@ test("a holder notices a frozen or dead node, and only the standby goes on", asy
   await node.pause();
   await assert.rejects(brief.receive(PATIENCE), ClaimLostError);
   await node.kill();
-  await eventually(() => signal.reason?.code === "disconnected");
+  node.removeData();
   await node.start();
+  await eventually(() => signal.aborted);
   const successor = await standby;
   await agent.claim("brief", { wait: false });
   await lasting.release();
   assert.ok(successor.held && !lasting.held && !brief.held);
 });
 
-test("a drain starts the successor only when the holder has stopped", async (t) => {
-  const nodes = await NodeProcess.cluster(2);
+test("a drain of the previous release starts the successor only when the holder has stopped", async (t) => {
+  const nodes = await NodeProcess.cluster(2, undefined, process.env.PREVIOUS_PROGRAM);
   const addresses = nodes.map((node) => node.address);
   const holder = await agentFor(t, addresses);
   const standby = await agentFor(t, addresses);

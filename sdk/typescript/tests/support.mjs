@@ -85,15 +85,15 @@ export class NodeProcess {
   #args = [];
   #child;
 
-  static async alone(settings) {
+  static async alone(settings, program) {
     const node = new NodeProcess();
     await node.#chooseAddresses();
     node.configure(settings);
-    await node.start();
+    await node.start(program);
     return node;
   }
 
-  static async cluster(size, settings = '[gateway]\nlame_duck_grace = "5min"') {
+  static async cluster(size, settings = '[gateway]\nlame_duck_grace = "5min"', program = PROGRAM) {
     const cwd = newDirectory();
     await run(PROGRAM, ["tls", "ca", "create"], { cwd });
     const nodes = Array.from({ length: size }, () => new NodeProcess());
@@ -106,7 +106,7 @@ export class NodeProcess {
       node.#args = [`--tls-dir=${join(cwd, name)}`, `--listen=${node.address}`, ...seeds];
       node.configure(settings);
     }
-    await Promise.all(nodes.map((node) => node.start()));
+    await Promise.all(nodes.map((node) => node.start(program)));
     for (const node of nodes) await node.meets(size);
     return nodes;
   }
@@ -122,7 +122,11 @@ export class NodeProcess {
     this.#child?.kill("SIGHUP");
   }
 
-  async start() {
+  removeData() {
+    rmSync(join(this.#directory, "data"), { recursive: true });
+  }
+
+  async start(program = PROGRAM) {
     const args = [
       "run",
       "--config=config.toml",
@@ -131,7 +135,7 @@ export class NodeProcess {
       `--http=${this.http}`,
       ...this.#args,
     ];
-    this.#child = start(PROGRAM, args, { cwd: this.#directory });
+    this.#child = start(program, args, { cwd: this.#directory });
     const answers = (probe) => probe.close().then(() => true);
     const refuses = (error) => error.code === "denied" || error.message.includes("certificate");
     await eventually(() => connect({ servers: this.address }).then(answers, refuses));

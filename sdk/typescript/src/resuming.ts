@@ -1,0 +1,152 @@
+/**
+ * Carries jobs and claims from one connection to the next.
+ *
+ * Work is tracked from the moment at which the agent gets it, until a pong confirms that the node has read its answer
+ * or its release. It is *detached* from the end of a connection until a node has answered its resumption. Work that
+ * has ended meanwhile is resumed too, so that nobody has to wait for it.
+ */
+
+import type { Link, Observer } from "./link.js";
+import { startTimer, stopTimer, type Timer } from "./runtime.js";
+import { limited } from "./waiting.js";
+
+/** How long detached work goes on. The nodes rely on this limit. */
+const DETACHED_MS = 20_000;
+/** This is the longest TTL of a claim, so nobody waits for work that has been detached for longer. */
+const FORGET_MS = 3_600_000;
+/** All answers and releases within this time share one ping. */
+const CONFIRM_MS = 50;
+/** How long a closing agent waits for a node. A process has 4.5 s for that when `runForever` ends it. */
+const CLOSE_MS = 3_000;
+
+export interface Work {
+  /** The connection has ended. `deadline` is the time at which `giveUp` is due. */
+  detach(deadline: number): void;
+  /** Subscribes on the new connection, and reports the node's answer with `attach` or `forget`. */
+  resume(): void;
+  /** Tells the program to stop. */
+  giveUp(): void;
+}
+
+interface Detachment {
+  deadline: number;
+  timer: Timer;
+  waiting: (() => void)[];
+}
+
+export class Resumptions implements Observer {
+  readonly #link: Link;
+  /** The node bounds the work of a connection, and what is left of earlier connections lasts at most `FORGET_MS`. */
+  readonly #tracked = new Set<Work>();
+  readonly #detached = new Map<Work, Detachment>();
+  /** The work whose answer or release was sent after the last ping. */
+  readonly #unconfirmed: Work[] = [];
+  #confirmTimer: Timer | undefined;
+  #onEmpty: (() => void) | undefined;
+
+  constructor(link: Link) {
+    this.#link = link;
+  }
+
+  /** Whether there is detached work that a prompt reconnect would save. */
+  get isUrgent(): boolean {
+    const now = performance.now();
+    return [...this.#detached.values()].some(({ deadline }) => now < deadline);
+  }
+
+  track(work: Work): void {
+    if (this.#link.canResume) this.#tracked.add(work);
+  }
+
+  isTracked(work: Work): boolean {
+    return this.#tracked.has(work);
+  }
+
+  isDetached(work: Work): boolean {
+    return this.#detached.has(work);
+  }
+
+  /** Returns when a node has answered the resumption, or the time for that has passed. */
+  outcome(work: Work): Promise<void> {
+    const detachment = this.#detached.get(work);
+    if (!detachment || detachment.deadline <= performance.now()) return Promise.resolve();
+    return new Promise((resolve) => detachment.waiting.push(resolve));
+  }
+
+  attach(work: Work): void {
+    const detachment = this.#detached.get(work);
+    this.#detached.delete(work);
+    stopTimer(detachment?.timer);
+    detachment?.waiting.forEach((wake) => wake());
+  }
+
+  forget(work: Work): void {
+    this.attach(work);
+    this.#tracked.delete(work);
+    if (this.#tracked.size === 0) this.#onEmpty?.();
+  }
+
+  /** Call this after sending the answer or the release. */
+  forgetOnceConfirmed(work: Work): void {
+    if (!this.isTracked(work) || this.isDetached(work)) return;
+    if (this.#unconfirmed.push(work) === 1) this.#confirmTimer = startTimer(() => void this.#confirm(), CONFIRM_MS);
+  }
+
+  /** Waits briefly until a node has all answers and releases. The rest of `timeout` is left for the last flush. */
+  async deliver(timeout = Infinity): Promise<void> {
+    if (this.#tracked.size === 0) return;
+    const empty = new Promise<void>((resolve) => (this.#onEmpty = resolve));
+    void this.#confirm();
+    await limited(empty, { timeout: Math.min(CLOSE_MS, timeout / 2) }, "the delivery").catch(() => {});
+  }
+
+  isBusy(): boolean {
+    return this.#detached.size > 0;
+  }
+
+  disconnected(): void {
+    this.#takeUnconfirmed();
+    for (const work of this.#tracked) if (!this.isDetached(work)) this.#beginDetachment(work);
+    for (const [work, { deadline }] of this.#detached) work.detach(deadline);
+  }
+
+  reconnected(): void {
+    for (const [work, { deadline }] of this.#detached) {
+      try {
+        if (this.#link.canResume && performance.now() < deadline + FORGET_MS) work.resume();
+        else this.#abandon(work);
+      } catch {
+        // The program is draining the NATS client, which then takes no subscriptions.
+        this.#abandon(work);
+      }
+    }
+  }
+
+  closed(): void {
+    for (const work of this.#tracked) this.forget(work);
+  }
+
+  #abandon(work: Work): void {
+    work.giveUp();
+    this.forget(work);
+  }
+
+  #beginDetachment(work: Work): void {
+    const waiting: (() => void)[] = [];
+    const timer = startTimer(() => {
+      work.giveUp();
+      waiting.forEach((wake) => wake());
+    }, DETACHED_MS);
+    this.#detached.set(work, { deadline: performance.now() + DETACHED_MS, timer, waiting });
+  }
+
+  #takeUnconfirmed(): Work[] {
+    stopTimer(this.#confirmTimer);
+    return this.#unconfirmed.splice(0);
+  }
+
+  async #confirm(): Promise<void> {
+    const sent = this.#takeUnconfirmed();
+    if (sent.length > 0 && (await this.#link.flush())) for (const work of sent) this.forget(work);
+  }
+}
