@@ -19,6 +19,7 @@ pub(crate) mod kept;
 pub(crate) mod last_values;
 pub(crate) mod operations;
 pub(crate) mod rates;
+pub(crate) mod resume_key;
 pub(crate) mod schemas;
 pub(crate) mod spans;
 pub(crate) mod streams;

@@ -44,6 +44,7 @@ pub use core::message::Message;
 pub use core::message::headers::Headers;
 pub use core::message::sender::Sender;
 #[cfg(not(doc))]
+pub use features::resume_key::ResumeKey;
 pub use former_names::*;
 pub use local_cluster::LocalCluster;
 pub use node::Node;

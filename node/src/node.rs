@@ -25,6 +25,7 @@ mod recovery;
 mod search;
 pub(crate) mod seeds;
 mod stored;
+mod stored_holders;
 mod tasks;
 pub(crate) mod telemetry;
 mod wiring;
@@ -59,6 +60,7 @@ use crate::core::registry::OpenError;
 use crate::core::stats::Stats;
 use crate::features::agents::listing::{AgentFilter, AgentPage, Sources};
 use crate::features::agents::wire::AgentsQuery;
+use crate::features::claims::service::Phase;
 use crate::features::explanation::Explanation;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::Service;
@@ -401,7 +403,7 @@ impl Node {
     pub async fn leave(&self) {
         self.inner
             .left
-            .get_or_init(|| self.inner.leave(self.drain_claims()))
+            .get_or_init(|| self.inner.leave(self.close_claims(Phase::Leaving)))
             .await;
     }
 
@@ -571,8 +573,11 @@ impl Inner {
         if timeout(TASKS_END, self.tasks.wait()).await.is_err() {
             warn!("some tasks did not end in time");
         }
-        fence_bound::store_last_number(&self.sessions.claims, self.config.data_dir.as_deref())
-            .await;
+        let (claims, data_dir) = (&self.sessions.claims, self.config.data_dir.as_deref());
+        tokio::join!(
+            fence_bound::store_last_number(claims, data_dir),
+            stored_holders::store_last(claims, data_dir)
+        );
     }
 }
 

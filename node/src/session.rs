@@ -24,6 +24,7 @@ mod loops;
 mod permissions;
 pub(crate) mod requests;
 pub(crate) mod resumable;
+mod resuming;
 pub(crate) mod send_path;
 mod senders;
 mod streams;
@@ -65,6 +66,7 @@ use crate::core::stats::usage::UsageSwitch;
 use crate::features::Features;
 use crate::features::calls::CallReceivers;
 use crate::features::claims::service::Claims;
+use crate::features::resume_key::Mark;
 use crate::features::streams::local_streams::LocalStreams;
 use crate::features::streams::naming::Naming;
 
@@ -194,6 +196,10 @@ pub(crate) struct SessionState {
     shows_senders: AtomicBool,
     /// Whether it has ever started a worker for jobs.
     has_worked: AtomicBool,
+    /// Set if its agent can resume its work in another session.
+    mark: OnceLock<Mark>,
+    /// Whether its work waits for that.
+    is_suspended: AtomicBool,
     /// Whether lists of agents show it.
     is_listed: AtomicBool,
     mailbox: Arc<Mailbox>,
@@ -265,6 +271,8 @@ impl Sessions {
             ),
             shows_senders: AtomicBool::new(false),
             has_worked: AtomicBool::new(false),
+            mark: OnceLock::new(),
+            is_suspended: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             agent: options.agent,
             mailbox: Arc::clone(&mailbox),

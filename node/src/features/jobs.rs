@@ -32,6 +32,7 @@ mod placement;
 pub(crate) mod protocol;
 pub(crate) mod queries;
 mod record;
+pub(crate) mod resumption;
 pub(crate) mod router;
 pub(crate) mod schedule;
 mod scheduler;

@@ -148,6 +148,7 @@ const CONTINUE: Operation = Operation {
         "$TIDINGS.stream.finish.named.{stream}.{topic}",
         "$TIDINGS.stream.fail.named.{stream}.{topic}",
         "$TIDINGS.info",
+        "$TIDINGS.moving",
         "$TIDINGS.refusals",
         "$TIDINGS.senders",
         "$TIDINGS.token",
@@ -190,7 +191,10 @@ const SUBMIT_JOB: Operation = Operation {
 };
 
 pub(crate) const WORK: Operation = Operation {
-    nats: &["$TIDINGS.job.work.{slots}.{topic}"],
+    nats: &[
+        "$TIDINGS.job.work.{slots}.{topic}",
+        "$TIDINGS.job.resume.{id}.{attempt}.{topic}",
+    ],
     http: &["POST /v1/topics/{topic}/workers"],
     mcp: &["take_job"],
     ..Operation::new("Take jobs", &[&[Work]])

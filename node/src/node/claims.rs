@@ -6,10 +6,10 @@ use std::time::Duration;
 use tidings_membership::{Pattern, Scope, Topic, View};
 use tokio::time::sleep;
 
-use super::{Node, fence_bound};
-use crate::features::claims::error::ClaimError;
+use super::{Node, fence_bound, stored_holders};
 use crate::features::claims::listing::{ClaimPage, list};
 use crate::features::claims::release::{ForcedRelease, force};
+use crate::features::claims::service::Phase;
 use crate::features::claims::task::ClaimTask;
 use crate::features::claims::ticket::Name;
 use crate::features::claims::wait::ClaimWait;
@@ -37,6 +37,11 @@ impl Node {
         self.sessions().claims.count_held_by_sessions()
     }
 
+    /// Returns how many of the [held claims](Self::held_claims) their agents can [resume](crate::Session::set_resume_key).
+    pub fn resumable_claims(&self) -> usize {
+        self.sessions().claims.count_resumable()
+    }
+
     /// Takes a claim from its holder, which gets 5 s to release it. Standbys also stop waiting for the TTL of
     /// claimants whose nodes are down. A holder that is frozen or cut off may then work beside its successor.
     pub async fn force_release(&self, scope: Scope, topic: Topic) -> ForcedRelease {
@@ -50,11 +55,17 @@ impl Node {
 
     /// Tells all claimants on this node that their claims have ended, and refuses new claims. The future
     /// resolves when the holders have released their claims, so that successors need not wait for the TTL.
+    /// This does not affect sessions with a [resume key](crate::Session::set_resume_key), and a session that works on a job
+    /// can still take new claims.
     ///
     /// [`leave`](Self::leave) does the same within a quarter of its `drain` time.
     pub fn drain_claims(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.close_claims(Phase::Draining)
+    }
+
+    pub(super) fn close_claims(&self, phase: Phase) -> impl Future<Output = ()> + Send + use<> {
         let claims = Arc::clone(&self.sessions().claims);
-        claims.close(ClaimError::Draining);
+        claims.close(phase);
         async move { claims.released().await }
     }
 
@@ -62,6 +73,8 @@ impl Node {
         let sessions = Arc::clone(self.sessions());
         if let Some(dir) = &self.config().data_dir {
             self.spawn(fence_bound::store(Arc::clone(&sessions.claims), dir));
+            stored_holders::load(&sessions.claims, dir);
+            self.spawn(stored_holders::store(Arc::clone(&sessions.claims), dir));
         }
         let has_searched = self.has_searched(View::has_live_peer);
         let task = ClaimTask::new(

@@ -101,12 +101,17 @@ impl Node {
         self.inner.jobs.router.running_attempts()
     }
 
-    /// Returns how many of the [running attempts](Self::running_attempts) are at serial jobs.
+    /// Returns how many of the [running attempts](Self::running_attempts) are at serial jobs, and cannot be resumed.
     pub fn running_serial_attempts(&self) -> usize {
         self.inner.jobs.router.running_serial_attempts()
     }
 
-    /// [Drains](Self::drain_workers) the workers, and tells them to give their serial jobs back. Returns when they
+    /// Returns how many of the [running attempts](Self::running_attempts) their agents can [resume](crate::Session::set_resume_key).
+    pub fn resumable_attempts(&self) -> usize {
+        self.inner.jobs.router.resumable_attempts()
+    }
+
+    /// [Drains](Self::drain_workers) the workers, and tells them to give back the serial jobs that they cannot resume. Returns when they
     /// have done so, or their [stop timeouts](crate::jobs::Job::stop_timeout) have passed.
     ///
     /// [`leave`](Self::leave) does the same within a quarter of its `drain` time, and then frees the keys.

@@ -1,6 +1,7 @@
 //! Claims: a session's place in the line for a topic, and its subscription while it is the holder.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use tidings_membership::{MemberId, MembershipQuota, Profile, Topic};
 
@@ -71,7 +72,8 @@ impl Session {
             let mut claim = self.stand_by(topic, options.clone())?;
             match claim.held().await {
                 // A standby that was frozen has only lost its place in the line.
-                Err(ClaimError::Expired) if !options.needs_renewal => {}
+                Err(ClaimError::Expired) if !options.needs_renewal && options.resumes.is_none() => {
+                }
                 held => return held.map(|_| claim),
             }
         }
@@ -81,8 +83,13 @@ impl Session {
     ///
     /// # Errors
     /// See [`ClaimError`].
-    pub fn stand_by(&self, topic: &Topic, options: ClaimOptions) -> Result<Claim, ClaimError> {
+    pub fn stand_by(&self, topic: &Topic, mut options: ClaimOptions) -> Result<Claim, ClaimError> {
         let state = &self.state;
+        options.mark = state.mark.get().copied();
+        #[cfg(feature = "jobs")]
+        if state.node.claims.is_draining() {
+            options.is_for_job = state.router().has_attempts(state.id.number());
+        }
         let pattern = topic.into();
         // Ending the session and reviewing its rights take this lock too, so neither misses the claim.
         let mut usage = state.claims.lock();
@@ -230,7 +237,7 @@ impl Drop for Claim {
         if let Some(member) = self.member() {
             let _ = session.unsubscribe(member);
         }
-        match self.is_abandoned {
+        match self.is_abandoned || session.is_suspended.load(SeqCst) {
             true => session.node.claims.revoke(self.key, ClaimError::Ended),
             false => session.node.claims.release(self.key),
         }

@@ -105,7 +105,10 @@ impl Sessions {
                     };
                     if let SessionTask::InboxDropped(_) = task {
                         session.hand_over_all(session.mailbox.take_undelivered()).await;
-                    } else if let Some(remains) = session.close(RecvError::Ended) {
+                        continue;
+                    }
+                    session.suspend();
+                    if let Some(remains) = session.close(RecvError::Ended) {
                         session.withdraw_all(remains).await;
                     }
                 }

@@ -20,8 +20,9 @@ use crate::features::jobs::info::{
 use crate::features::jobs::options::{JobOptions, SubmitOptions};
 use crate::features::jobs::protocol::WorkerProfile;
 use crate::features::jobs::queries::Sight;
+use crate::features::jobs::resumption::Resumption;
 use crate::features::jobs::router::Router;
-use crate::features::jobs::worker::{Worker, WorkerSession};
+use crate::features::jobs::worker::{Job, Worker, WorkerSession};
 use crate::features::operations::{COUNT_JOBS, Operation, RETRY_JOB, SEE_JOB, WITHDRAW_JOB};
 use crate::features::streams::stream_error::StreamError;
 use crate::features::streams::stream_writer::StreamWriter;
@@ -123,6 +124,7 @@ impl Session {
             pattern: pattern.clone(),
             slots,
             agent: state.agent.clone(),
+            mark: state.mark.get().copied(),
         };
         let check = || match state.has_ended() {
             true => Err(JobError::Ended),
@@ -132,6 +134,49 @@ impl Session {
         let worker = Worker::open(state.router(), Arc::<SessionState>::clone(state), profile)?;
         // If the session has ended or lost its permission meanwhile, nobody else ends this worker.
         check().map(|()| worker)
+    }
+
+    /// Continues an attempt that an earlier session with the same [resume key](Self::set_resume_key) has begun,
+    /// on this node or another. It takes a slot of this session's first worker for the topic at once, so start the workers first.
+    ///
+    /// The attempt's output begins anew, so [write](Job::write) it again.
+    ///
+    /// # Errors
+    /// When the attempt has ended or belongs to another key, or the session may not work on the topic. Also when no
+    /// node that stores the job answers within [`ResumeKey::OUTAGE_MAX`](crate::ResumeKey::OUTAGE_MAX).
+    pub fn resume_job(
+        &self,
+        topic: &Topic,
+        id: JobId,
+        attempt: u32,
+    ) -> impl Future<Output = Result<Job, JobError>> + Send + use<> {
+        let state = Arc::clone(&self.state);
+        state.has_worked.store(true, SeqCst);
+        let begin = || {
+            self.may_work(&topic.into())?;
+            let mark = *state.mark.get().ok_or(JobError::Invalid(
+                "only an agent with a resume key can resume a job",
+            ))?;
+            let session = Arc::<SessionState>::clone(&state);
+            let place = (state.routes.scope.clone(), topic.clone());
+            Ok::<_, JobError>(Resumption::begin(
+                state.router(),
+                session,
+                place,
+                (id, attempt),
+                mark,
+            ))
+        };
+        let resumption = begin();
+        async move {
+            let job = resumption?.finish().await?;
+            // If the session has ended meanwhile, nobody else suspends this attempt.
+            if state.has_ended() {
+                state.suspend();
+                return Err(JobError::Ended);
+            }
+            Ok(job)
+        }
     }
 
     /// Returns the handle for looking at jobs.

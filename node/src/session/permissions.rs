@@ -83,6 +83,8 @@ impl Holder for SessionState {
     }
 
     fn withdraw(self: Arc<Self>) {
+        // The agent may come back with other credentials.
+        self.suspend();
         self.end(RecvError::Withdrawn);
     }
 }

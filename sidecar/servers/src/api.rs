@@ -34,7 +34,7 @@ pub use jobs::{
     JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
 };
 pub use mcp_agent::{
-    AttachEvent, AttachRequest, McpAgentName, McpAgentNameError, SessionAttachRequest,
+    AttachEvent, AttachRequest, AttachedWork, McpAgentName, McpAgentNameError, SessionAttachRequest,
 };
 pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, Owner, ReadyAnswer};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};

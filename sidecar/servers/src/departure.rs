@@ -52,7 +52,10 @@ pub(crate) async fn drain(node: &Node, clients: &Clients) {
 /// See [`Sidecar::shut_down`](crate::Sidecar::shut_down).
 pub(crate) async fn shut_down(node: &Node, clients: &Clients) -> DrainJobs {
     node.drain_workers();
-    let (jobs, claims) = (node.running_attempts(), node.held_claims());
+    let jobs = node
+        .running_attempts()
+        .saturating_sub(node.resumable_attempts());
+    let claims = node.held_claims().saturating_sub(node.resumable_claims());
     if jobs + claims > 0 {
         warn!(
             "the node has cut work (running jobs: {jobs}, held claims: {claims}); it waits for jobs only \
@@ -60,9 +63,14 @@ pub(crate) async fn shut_down(node: &Node, clients: &Clients) -> DrainJobs {
         );
     }
     let claims = timeout(CLAIM_RELEASE_MAX, node.drain_claims());
+    let workers = async {
+        tokio::join!(node.stop_serial_attempts(), let_agents_move(node, clients));
+        // An agent that shuts down too may have begun to stop its serial jobs meanwhile.
+        node.stop_serial_attempts().await;
+    };
     let _ = tokio::join!(
         claims,
-        timeout(JOB_HAND_OVER_MAX, node.stop_serial_attempts()),
+        timeout(JOB_HAND_OVER_MAX, workers),
         timeout(JOB_HAND_OVER_MAX, clients.shared_calls().finished()),
         with_progress(node, clients, node.hand_over_jobs(JOB_HAND_OVER_MAX))
     );
@@ -73,6 +81,22 @@ pub(crate) async fn shut_down(node: &Node, clients: &Clients) -> DrainJobs {
     clients.shared_calls().close().await;
     node.leave().await;
     DrainJobs::of(node)
+}
+
+/// Waits briefly for the agents with resumable work. One that shuts down with this node, and reaches no other, could
+/// not give its work back afterwards, so the peers would wait for it in vain.
+async fn let_agents_move(node: &Node, clients: &Clients) {
+    let has_work = || node.resumable_attempts() + node.resumable_claims() > 0;
+    if !has_work() || clients.is_draining() || !node.view().has_live_peer() {
+        return;
+    }
+    clients.ask_to_move();
+    let moved = async {
+        while has_work() {
+            sleep(IDLE_CHECK).await;
+        }
+    };
+    let _ = timeout(MOVE_MAX, moved).await;
 }
 
 /// Logs the jobs and streams that the node waits for, until the work is done.
@@ -108,6 +132,8 @@ const KEPT_HAND_OVER_MAX: Duration = Duration::from_secs(30);
 const JOB_HAND_OVER_MAX: Duration = Duration::from_secs(20);
 /// The default TTL of a claim. The successor of a holder that needs longer waits for that holder's TTL.
 const CLAIM_RELEASE_MAX: Duration = Duration::from_secs(5);
+/// The SDKs' grace period after SIGTERM, and the time that they take to close.
+const MOVE_MAX: Duration = Duration::from_secs(8);
 const IDLE_CHECK: Duration = Duration::from_millis(50);
 /// The scheduler needs a moment to count the jobs.
 const FIRST_LOG_DELAY: Duration = Duration::from_millis(250);

@@ -21,7 +21,7 @@ use tidings::jobs::StopTimeout;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use self::lease::{Ended, Event, Lease};
+use self::lease::{Ended, Event, Lease, Request};
 use self::printer::Printer;
 use self::program::Program;
 use crate::cli::client::connection::Client;
@@ -34,14 +34,14 @@ use crate::cli::signals::StopSignals;
 
 /// Become the only holder of a topic, and run a program or print the topic's messages
 ///
-/// The command waits as a standby while the claim is taken. If it loses the claim or its node, it
-/// becomes a standby again, there or at another node of the cluster. Standard error says when it
-/// waits, holds and loses.
+/// The command waits as a standby while the claim is taken. If the holder's node drains or restarts, it
+/// resumes the claim there or at another node of the cluster, and its program goes on. If it loses the
+/// claim, it becomes a standby again. Standard error says when it waits, holds and loses.
 ///
 /// With a program, the command releases the claim when the program ends, and exits with the program's
 /// code. After a loss, SIGTERM or Ctrl-C, the program and its children get SIGTERM. SIGKILL follows after
 /// --stop-timeout, or at a second signal. After a loss it comes before the TTL has passed, and after 0.1 s if
-/// the connection has ended. The program is also killed if this command is killed or frozen.
+/// a node refuses to resume the claim. The program is also killed if this command is killed or frozen.
 #[derive(Debug, Args)]
 pub(crate) struct ClaimArgs {
     #[command(flatten)]
@@ -99,7 +99,7 @@ pub(crate) async fn claim(args: ClaimArgs) -> anyhow::Result<ExitCode> {
         stop.cancel();
         signals.next().await;
     };
-    let failover = Failover::new(args.client, args.retry);
+    let failover = Failover::resuming(args.client, args.retry);
     let mut printer = Printer::start();
     let outcome = tokio::select! {
         outcome = args.claimant.compete(failover, &mut printer, &stop) => outcome,
@@ -148,20 +148,25 @@ impl Claimant {
         printer: &mut Printer,
         stop: &CancellationToken,
     ) -> Outcome {
-        let Self {
-            topic, min_nodes, ..
-        } = self;
-        let ttl = self.ttl.get();
+        let topic = &self.topic;
         let timeout = self.timeout.map(|time| time.get());
         let waits = !self.no_wait && timeout != Some(Duration::ZERO);
         let new_deadline = || Some(Instant::now() + timeout.filter(|_| waits)?);
         let mut deadline = new_deadline();
-        let options = format!(
-            "ttl={}ms,min_nodes={min_nodes},wait={waits}",
-            ttl.as_millis()
-        );
-        let join = async |client: &mut Client| lease::join_line(client, &options, topic).await;
+        let request = Request {
+            topic,
+            ttl: self.ttl.get(),
+            min_nodes: self.min_nodes,
+            waits,
+        };
+        let mut unreleased = None;
         loop {
+            let join = async |client: &mut Client| {
+                if let Some(fence) = unreleased {
+                    request.give_back(client, fence).await?;
+                }
+                request.join_line(client).await
+            };
             let connecting = async {
                 match waits {
                     true => failover.connect(&join).await,
@@ -172,12 +177,11 @@ impl Claimant {
             else {
                 return Ok(None);
             };
-            let (server, mut client, joined_at) =
-                connected.context("no node has taken the claim within --timeout")??;
+            let connected = connected.context("no node has taken the claim within --timeout")??;
+            let mut lease = Lease::new(&request, &mut failover, connected);
             if waits {
-                output::write_stderr(format_args!("waiting for {topic} at {server}"));
+                output::write_stderr(format_args!("waiting for {topic} at {}", lease.server));
             }
-            let mut lease = Lease::new(&mut client, ttl, joined_at);
             let on_wait =
                 |reason: &str| output::write_stderr(format_args!("waiting for {topic}: {reason}"));
             let outcome = match stop
@@ -193,7 +197,8 @@ impl Claimant {
                     outcome
                 }
             };
-            lease.release().await;
+            unreleased = lease.release().await;
+            let Lease { server, client, .. } = lease;
             match outcome {
                 Err(error) if waits && Ended::may_pass(&error) => failover.leave(&server, &client),
                 Err(error) if waits => failover.lose(&server, &client, error)?,

@@ -13,3 +13,4 @@ pub(crate) mod serve;
 pub(crate) mod sharing;
 mod starter;
 mod waking;
+mod work;

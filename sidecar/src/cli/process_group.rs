@@ -131,6 +131,14 @@ impl LeasedGroup {
         Ok(group)
     }
 
+    /// Replaces the file that stays open until the group has been killed. Set the deadline again afterwards.
+    pub(crate) fn replace_lock(&mut self, lock: OwnedFd) -> io::Result<()> {
+        let mut watchdog = Watchdog::spawn(lock.into(), OWN_GROUP)?;
+        watchdog.watch(self.session)?;
+        self.watchdog = watchdog;
+        Ok(())
+    }
+
     /// Sets the deadline. The former one applies until the new timer runs.
     pub(crate) fn kill_at(&mut self, deadline: Instant) -> io::Result<()> {
         // A timer dies with the first watchdog, so it cannot hit a later session that has the same id.

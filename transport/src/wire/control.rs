@@ -241,7 +241,7 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-pub(crate) const VERSION: u16 = 12;
+pub(crate) const VERSION: u16 = 13;
 /// The oldest protocol version that this node still speaks: that of release 0.5.
 const OLDEST: u16 = 12;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.

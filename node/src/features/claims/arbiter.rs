@@ -3,14 +3,16 @@
 //! The caller [advances](Arbiter::advance) the time before any other call, so that a node which thaws ends
 //! its expired claims before it renews or defends them. These invariants hold:
 //!
-//! - A new ticket ranks behind every ticket that this node has ever seen.
+//! - A new ticket ranks behind every ticket that this node has ever seen, unless it resumes a claim.
 //! - A claimant gets the claim only as the first of its line, without orphans in it, and after a poll.
-//! - The ticket of a holder stays until the holder has released it, or its TTL has passed without a renewal.
+//! - The ticket of a holder stays until the holder has released it, or its TTL has passed without a renewal, or a
+//!   ticket that resumes the claim has taken its place.
+//! - A claim is resumed only while some node has its earlier ticket, and none knows of a later holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidings_identity::{NodeId, NodeRun};
+use tidings_identity::{Incarnation, NodeId, NodeRun};
 use tidings_membership::{AgentName, MemberId};
 use tokio::time::Instant;
 
@@ -23,6 +25,7 @@ use super::polls::{Outcome, Polls, may_vote, memory_for};
 use super::ticket::{Name, Terms, Ticket};
 use super::wait::{ClaimWait, WaitCode};
 use super::wire::{ClaimReply, Run, VERDICTS_BYTES_MAX, Verdict};
+use crate::features::resume_key::EXCLUSIVE_WAIT;
 
 #[derive(Debug)]
 pub(super) struct Arbiter {
@@ -64,14 +67,16 @@ struct LocalClaim {
     has_unreachable_rival: bool,
     /// Set once its holder has been told that the claim is lost.
     withdraw_at: Option<Instant>,
+    /// Whether it was lost for another reason than the end of its session, so that it cannot be resumed.
+    is_forfeited: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum Effect {
     /// The claimant holds the claim, and its ticket has new terms.
     Grant(ClaimKey, Name, Terms),
-    /// The ticket of a standby has a new reason for its wait.
-    Explain(ClaimKey, Name, Terms),
+    /// The ticket of a claimant that still waits has new terms, such as a reason for its wait.
+    Update(ClaimKey, Name, Terms),
     /// The claimant does not get the claim, or has lost it.
     End(ClaimKey, ClaimError),
     /// The ticket leaves its line.
@@ -149,7 +154,7 @@ impl Arbiter {
         options: &ClaimOptions,
     ) -> Result<Ticket, ClaimError> {
         let line = self.lines.of(name);
-        if !options.waits && self.lines.first_local(name).is_some() {
+        if !options.waits && options.resumes.is_none() && self.lines.first_local(name).is_some() {
             return Err(ClaimError::Taken(
                 line.first().map(|first| first.ticket.claimant()),
             ));
@@ -161,12 +166,29 @@ impl Arbiter {
         }
         let (session, id) = key;
         let terms = Terms {
-            number: self.numbers.next_ticket(),
+            // While the nodes decide about a resumption, it keeps all standbys waiting.
+            number: options
+                .resumes
+                .map_or_else(|| self.numbers.next_ticket(), |_| 0),
             fence: None,
             ttl_ms: options.ttl.get().as_millis() as u32,
             min_nodes: options.min_nodes.get(),
             wait: None,
+            mark: options.mark,
+            resumes: options.resumes,
         };
+        let ticket = Ticket {
+            id,
+            node: self.node.clone(),
+            agent,
+            terms,
+        };
+        let verdict = options
+            .resumes
+            .map(|_| self.judge_resumption(name, &ticket));
+        if let Some(Verdict::Behind(_)) = verdict {
+            return Err(ClaimError::Expired);
+        }
         let renewer = if options.needs_renewal {
             Renewer::Session(session)
         } else {
@@ -180,17 +202,17 @@ impl Arbiter {
             poll: 0,
             has_unreachable_rival: false,
             withdraw_at: None,
+            is_forfeited: false,
         };
         self.claims.insert(key, claim);
         self.leases.add(renewer, terms.ttl(), key, self.now);
-        let ticket = Ticket {
-            id,
-            node: self.node.clone(),
-            agent,
-            terms,
-        };
         self.lines
             .insert(name, ticket.clone(), Origin::Local(session));
+        // A ticket that is still on this node needs no voucher, and would keep the new one from being reviewed.
+        let first = self.lines.first_local(name);
+        if first.is_some_and(|(_, first)| ticket.continues(first)) {
+            self.replace_earlier_ticket(key, name, ticket.clone());
+        }
         self.review_soon([name.clone()]);
         Ok(ticket)
     }
@@ -219,6 +241,7 @@ impl Arbiter {
         let Some(claim) = self.claims.get_mut(&key) else {
             return;
         };
+        claim.is_forfeited |= reason != ClaimError::Ended;
         let Some(expiry) = self.leases.remove(claim.renewer, claim.terms.ttl(), key) else {
             return;
         };
@@ -259,25 +282,51 @@ impl Arbiter {
     pub(super) fn revoke_all(
         &mut self,
         session: Option<u64>,
-        reason: impl Fn(&Name) -> Option<ClaimError>,
+        reason: impl Fn(&Name, &Terms) -> Option<ClaimError>,
     ) {
         let claims = self
             .claims
             .range((session.unwrap_or(0), MemberId::from_bytes([0; 16]))..);
         let claims = claims.take_while(|(key, _)| session.is_none_or(|session| session == key.0));
         let revoked: Vec<_> = claims
-            .filter_map(|(key, claim)| Some((*key, reason(&claim.name)?)))
+            .filter_map(|(key, claim)| Some((*key, reason(&claim.name, &claim.terms)?)))
             .collect();
         for (key, reason) in revoked {
             self.revoke(key, reason);
         }
     }
 
-    pub(super) fn has_claims_of_sessions(&self) -> bool {
-        self.claims
-            .keys()
-            .next()
-            .is_some_and(|(session, _)| *session != NO_SESSION)
+    /// Whether sessions have claims that end with this node.
+    pub(super) fn awaits_release(&self) -> bool {
+        let mut claims = self.claims.iter();
+        claims.any(|((session, _), claim)| *session != NO_SESSION && claim.terms.mark.is_none())
+    }
+
+    /// Returns a number that changes with the result of [`tickets_to_store`](Self::tickets_to_store).
+    pub(super) fn stored_version(&self) -> Option<u64> {
+        (!self.polls.has_peers()).then_some(self.lines.resumable_changes)
+    }
+
+    /// Returns the tickets of the holders that go on while this node restarts, unless peers remember them.
+    pub(super) fn tickets_to_store(&self) -> Vec<(Name, Ticket)> {
+        let entries = self.lines.all().take_while(|_| !self.polls.has_peers());
+        entries
+            .filter(|(_, entry)| entry.ticket.terms.is_resumable() && !self.is_forfeited(entry))
+            .map(|(name, entry)| (name.clone(), entry.ticket.clone()))
+            .collect()
+    }
+
+    /// Adds a ticket that an earlier run has stored, as an orphan.
+    pub(super) fn add_stored_ticket(&mut self, name: Name, ticket: Ticket) {
+        let end = self.now + ticket.terms.ttl().min(EXCLUSIVE_WAIT);
+        self.numbers.learn(ticket.terms.greatest_number());
+        self.lines
+            .insert(&name, ticket, Origin::Orphan(Incarnation::default(), end));
+        self.reviews.insert((end, name));
+    }
+
+    fn is_forfeited(&self, entry: &Entry) -> bool {
+        matches!(entry.origin, Origin::Local(session) if self.claims[&(session, entry.ticket.id)].is_forfeited)
     }
 
     /// Allows fencing numbers up to this bound, for which standbys may have waited.
@@ -286,13 +335,14 @@ impl Arbiter {
         self.review_soon(self.unexplained.clone());
     }
 
-    pub(super) fn count_held_by_sessions(&self) -> usize {
+    pub(super) fn count_held_by_sessions(&self, is_counted: impl Fn(&Terms) -> bool) -> usize {
         let of_sessions = self
             .claims
             .iter()
             .filter(|((session, _), _)| *session != NO_SESSION);
         of_sessions
             .filter(|(_, claim)| claim.terms.fence.is_some() && claim.withdraw_at.is_none())
+            .filter(|(_, claim)| is_counted(&claim.terms))
             .count()
     }
 
@@ -324,7 +374,10 @@ impl Arbiter {
             true => (now + terms.ttl()).max(answered_at + memory_for(terms)),
             false => now + terms.ttl(),
         };
-        self.reviews.extend(self.lines.orphan(run, now, end_of));
+        for (end, name) in self.lines.orphan(run, now, end_of) {
+            self.drop_replaced(&name);
+            self.reviews.insert((end, name));
+        }
         self.polls.remove_peer(&run.0);
         self.restart_polls();
     }
@@ -344,10 +397,35 @@ impl Arbiter {
             && (self.lines.of(&name).len() < 4 * LINE_MAX
                 || self.lines.find(&name, &ticket.node, ticket.id).is_some())
         {
-            self.numbers
-                .learn(ticket.terms.fence.unwrap_or(ticket.terms.number));
+            self.numbers.learn(ticket.terms.greatest_number());
             self.lines.insert(&name, ticket, Origin::Peer(incarnation));
+            self.drop_replaced(&name);
             self.review_soon([name]);
+        }
+    }
+
+    /// Removes the orphans and local tickets of claims that other tickets have resumed. Live peers remove their own.
+    fn drop_replaced(&mut self, name: &Name) {
+        let line = self.lines.of(name);
+        let holders = line
+            .iter()
+            .take_while(|entry| entry.ticket.terms.fence.is_some());
+        let replaced: Vec<_> = holders
+            .clone()
+            .filter_map(|earlier| {
+                let later = holders
+                    .clone()
+                    .find(|later| later.ticket.continues(&earlier.ticket))?;
+                Some((earlier.origin, earlier.ticket.id, later.ticket.claimant()))
+            })
+            .collect();
+        for (origin, id, holder) in replaced {
+            if let Origin::Local(session) = origin {
+                self.revoke((session, id), ClaimError::Superseded(holder));
+                self.release((session, id));
+            }
+            self.lines
+                .remove(name, |entry| entry.is_orphan() && entry.ticket.id == id);
         }
     }
 
@@ -382,6 +460,9 @@ impl Arbiter {
         let Some(theirs) = self.lines.find(name, &asker.0, id) else {
             return Verdict::Unknown;
         };
+        if theirs.terms.resumes.is_some() {
+            return self.judge_resumption(name, theirs);
+        }
         if let Some((session, ours)) = self.lines.first_local(name)
             && ours.rank() < theirs.rank()
         {
@@ -392,6 +473,26 @@ impl Arbiter {
             }
         }
         Verdict::Clear(self.lines.runs_except(name, asker))
+    }
+
+    /// Only holders object to a resumption: later ones wherever they are, and those on this node.
+    fn judge_resumption(&self, name: &Name, ticket: &Ticket) -> Verdict {
+        let mut verdict = Verdict::Clear(Vec::new());
+        let others = self
+            .lines
+            .of(name)
+            .iter()
+            .filter(|other| other.ticket.id != ticket.id);
+        for other in others.take_while(|other| other.ticket.terms.fence.is_some()) {
+            if ticket.continues(&other.ticket) && !self.is_forfeited(other) {
+                verdict = Verdict::Vouched;
+            } else if other.ticket.terms.fence > ticket.terms.resumes
+                || matches!(other.origin, Origin::Local(_))
+            {
+                return Verdict::Behind(other.ticket.id);
+            }
+        }
+        verdict
     }
 
     /// Records the reply of a peer, or that its question was lost.
@@ -461,7 +562,7 @@ impl Arbiter {
             if !is_known {
                 ticket.terms.wait = wait;
                 self.effects
-                    .push(Effect::Explain(key, name.clone(), ticket.terms));
+                    .push(Effect::Update(key, name.clone(), ticket.terms));
                 self.set_terms(key, &name, ticket);
                 // A question makes the peers follow tickets, so that a checkup of any node shows the wait.
                 self.polls.ask_all();
@@ -517,6 +618,7 @@ impl Arbiter {
         let ticket = ticket.clone();
         let step = match (ticket.terms.fence, self.claims[&key].withdraw_at) {
             (_, Some(_)) => return,
+            _ if ticket.terms.resumes.is_some() => self.review_resumption(key, &name, &ticket),
             (Some(_), None) => self.review_holder(key, &name, &ticket),
             (None, None) => {
                 self.unexplained.insert(name.clone());
@@ -534,6 +636,7 @@ impl Arbiter {
                 self.reviews
                     .insert((now + pause - Duration::from_nanos(passed as u64), name));
             }
+            Step::Replace => self.replace_earlier_ticket(key, &name, ticket),
             Step::Grant(fence) => self.grant(key, name, ticket, fence),
             Step::Revoke(reason) => self.revoke(key, reason),
         }
@@ -561,7 +664,7 @@ impl Arbiter {
         let own_vote = usize::from(may_vote(&ticket.terms, self.now - self.started));
         match self.poll(key, name, ticket) {
             None => Step::AwaitPoll,
-            Some(Outcome::Agreed { votes }) if min > 1 && votes + own_vote < min => {
+            Some(Outcome::Agreed { votes, .. }) if min > 1 && votes + own_vote < min => {
                 unless_waiting(Step::Retry(HEARTBEAT), ClaimError::TooFewNodes { min })
             }
             Some(Outcome::Agreed { .. }) if blocker.is_none() => {
@@ -578,6 +681,42 @@ impl Arbiter {
             // The line here lacks a change that is on its way.
             Some(_) => Step::Retry(CHANGE_WAIT),
         }
+    }
+
+    /// A resumption takes two polls. The first finds a node that has the earlier ticket. The second makes sure that all
+    /// nodes have dropped that ticket, which would otherwise block successors after a quick release.
+    fn review_resumption(&mut self, key: ClaimKey, name: &Name, ticket: &Ticket) -> Step {
+        let own_verdict = self.judge_resumption(name, ticket);
+        if let Verdict::Behind(_) = own_verdict {
+            return Step::Revoke(ClaimError::Expired);
+        }
+        // Any majority will do, however new its nodes are, because the earlier ticket has kept rivals away until now.
+        if self.polls.voters() + 1 < ticket.terms.min_nodes {
+            return Step::Retry(HEARTBEAT);
+        }
+        match (self.poll(key, name, ticket), ticket.terms.fence) {
+            (None, _) => Step::AwaitPoll,
+            (Some(Outcome::Agreed { .. }), Some(fence)) => Step::Grant(fence),
+            (Some(Outcome::Agreed { is_vouched, .. }), None)
+                if is_vouched || own_verdict == Verdict::Vouched =>
+            {
+                Step::Replace
+            }
+            (Some(Outcome::Agreed { .. } | Outcome::Behind(..)), _) => {
+                Step::Revoke(ClaimError::Expired)
+            }
+            (Some(_), _) => Step::Retry(CHANGE_WAIT),
+        }
+    }
+
+    fn replace_earlier_ticket(&mut self, key: ClaimKey, name: &Name, mut ticket: Ticket) {
+        ticket.terms.fence = ticket.terms.resumes;
+        ticket.terms.number = self.numbers.next_ticket();
+        self.effects
+            .push(Effect::Update(key, name.clone(), ticket.terms));
+        self.set_terms(key, name, ticket);
+        self.drop_replaced(name);
+        self.review_soon([name.clone()]);
     }
 
     /// The ticket of a node that has just returned may be outdated, so a holder yields only to a verdict.
@@ -620,14 +759,17 @@ impl Arbiter {
 
     fn grant(&mut self, key: ClaimKey, name: Name, mut ticket: Ticket, fence: u64) {
         debug_assert!(
-            self.lines
-                .of(&name)
-                .iter()
-                .all(|other| other.ticket.terms.fence.is_none()),
+            ticket.terms.resumes.is_some()
+                || self
+                    .lines
+                    .of(&name)
+                    .iter()
+                    .all(|other| other.ticket.terms.fence.is_none()),
             "a claim is granted only if no holder is known"
         );
         ticket.terms.fence = Some(fence);
         ticket.terms.wait = None;
+        ticket.terms.resumes = None;
         let terms = ticket.terms;
         self.with_quorum
             .extend(terms.needs_quorum().then_some((terms.min_nodes, key)));
@@ -662,6 +804,8 @@ enum Step {
     /// Keeps the poll, until it has an outcome and the fencing number is below the stored bound.
     AwaitPoll,
     Retry(Duration),
+    /// The ticket of a resumption takes the place of the claim's earlier ticket.
+    Replace,
     Grant(u64),
     Revoke(ClaimError),
 }

@@ -12,11 +12,18 @@ use crate::core::routing::routes::hasher;
 
 /// The limits on memberships bound the number of tickets.
 #[derive(Debug)]
-pub(super) struct Lines(HashMap<Name, Vec<Entry>, ahash::RandomState>);
+pub(super) struct Lines {
+    by_name: HashMap<Name, Vec<Entry>, ahash::RandomState>,
+    /// Grows whenever a holder that can resume its claim comes or goes.
+    pub(super) resumable_changes: u64,
+}
 
 impl Default for Lines {
     fn default() -> Self {
-        Self(HashMap::with_hasher(hasher()))
+        Self {
+            by_name: HashMap::with_hasher(hasher()),
+            resumable_changes: 0,
+        }
     }
 }
 
@@ -63,7 +70,7 @@ impl Entry {
 
 impl Lines {
     pub(super) fn of(&self, name: &Name) -> &[Entry] {
-        self.0.get(name).map_or(&[], Vec::as_slice)
+        self.by_name.get(name).map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn find(&self, name: &Name, node: &NodeId, id: MemberId) -> Option<&Ticket> {
@@ -81,9 +88,14 @@ impl Lines {
 
     /// Returns the first ticket of each line, apart from orphans.
     pub(super) fn firsts(&self) -> impl Iterator<Item = (&Name, &Ticket)> {
-        self.0.iter().filter_map(|(name, line)| {
+        self.by_name.iter().filter_map(|(name, line)| {
             Some((name, &line.iter().find(|entry| !entry.is_orphan())?.ticket))
         })
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (&Name, &Entry)> {
+        let lines = self.by_name.iter();
+        lines.flat_map(|(name, line)| line.iter().map(move |entry| (name, entry)))
     }
 
     pub(super) fn has_ticket_from(&self, name: &Name, run: &Run) -> bool {
@@ -101,8 +113,9 @@ impl Lines {
 
     /// Adds a ticket, or replaces it.
     pub(super) fn insert(&mut self, name: &Name, ticket: Ticket, origin: Origin) {
+        self.resumable_changes += u64::from(ticket.terms.is_resumable());
         let line = self
-            .0
+            .by_name
             .entry(name.clone())
             .or_insert_with(|| Vec::with_capacity(1));
         line.retain(|other| other.ticket.id != ticket.id || other.ticket.node != ticket.node);
@@ -111,10 +124,12 @@ impl Lines {
     }
 
     pub(super) fn remove(&mut self, name: &Name, is_removed: impl Fn(&Entry) -> bool) {
-        if let Some(line) = self.0.get_mut(name) {
-            line.retain(|entry| !is_removed(entry));
+        if let Some(line) = self.by_name.get_mut(name) {
+            for entry in line.extract_if(.., |entry| is_removed(entry)) {
+                self.resumable_changes += u64::from(entry.ticket.terms.is_resumable());
+            }
             if line.is_empty() {
-                self.0.remove(name);
+                self.by_name.remove(name);
             }
         }
     }
@@ -127,7 +142,7 @@ impl Lines {
         end_of: impl Fn(&Terms) -> Instant,
     ) -> Vec<(Instant, Name)> {
         let mut ends = Vec::new();
-        for (name, line) in &mut self.0 {
+        for (name, line) in &mut self.by_name {
             let is_held_elsewhere = line.first().is_some_and(|first| {
                 first.ticket.terms.fence.is_some() && !first.is_orphan() && !first.is_from(run)
             });
@@ -151,7 +166,7 @@ impl Lines {
         is_removed: impl Fn(&Name, Incarnation) -> bool,
     ) -> Vec<Name> {
         let mut names = Vec::new();
-        self.0.retain(|name, line| {
+        self.by_name.retain(|name, line| {
             let is_removed = |entry: &mut Entry| match entry.origin {
                 Origin::Orphan(incarnation, _) => {
                     entry.ticket.node == *node && is_removed(name, incarnation)

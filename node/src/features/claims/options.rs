@@ -1,5 +1,7 @@
 use tidings_bounds::{Count, Time};
 
+use crate::features::resume_key::Mark;
+
 /// The time for which a silent holder keeps its claim: 1 s to an hour.
 pub type ClaimTtl = Time<1_000, 3_600_000>;
 
@@ -22,6 +24,12 @@ pub struct ClaimOptions {
     pub needs_renewal: bool,
     /// The [tag](crate::SubscribeOptions::tag) of the holder's subscription.
     pub tag: u64,
+    /// The fencing number of a claim that an earlier session with the same [resume key](crate::Session::set_resume_key)
+    /// has held. The session gets that claim with that number, or [`Expired`](crate::claims::ClaimError::Expired).
+    pub resumes: Option<u64>,
+    pub(crate) mark: Option<Mark>,
+    /// Whether the session works on a job, which a draining node lets finish.
+    pub(crate) is_for_job: bool,
 }
 
 impl Default for ClaimOptions {
@@ -32,6 +40,9 @@ impl Default for ClaimOptions {
             waits: true,
             needs_renewal: false,
             tag: 0,
+            resumes: None,
+            mark: None,
+            is_for_job: false,
         }
     }
 }

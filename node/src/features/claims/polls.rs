@@ -53,13 +53,14 @@ struct Poll {
     awaited: usize,
     /// The peers that have agreed, and that count towards a quorum.
     votes: usize,
+    is_vouched: bool,
     objection: Option<Outcome>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// No peer objects, and so many count towards a quorum.
-    Agreed { votes: usize },
+    /// No peer objects, and so many count towards a quorum. One may have vouched for a resumption.
+    Agreed { votes: usize, is_vouched: bool },
     /// This ticket of this peer goes first.
     Behind(NodeId, MemberId),
     /// A node that this one cannot ask has a ticket too.
@@ -100,6 +101,10 @@ impl Polls {
         self.peers.values().filter(|peer| !peer.is_skipped).count()
     }
 
+    pub(super) fn has_peers(&self) -> bool {
+        !self.peers.is_empty()
+    }
+
     pub(super) fn skips_peer(&self) -> bool {
         self.peers.values().any(|peer| peer.is_skipped)
     }
@@ -128,6 +133,7 @@ impl Polls {
             began: now,
             awaited: self.voters(),
             votes: 0,
+            is_vouched: false,
             objection: None,
         };
         self.last_number += 1;
@@ -160,7 +166,10 @@ impl Polls {
         Some(if is_stale {
             Outcome::Void
         } else {
-            Outcome::Agreed { votes: poll.votes }
+            Outcome::Agreed {
+                votes: poll.votes,
+                is_vouched: poll.is_vouched,
+            }
         })
     }
 
@@ -264,7 +273,14 @@ impl Polls {
             })
         };
         match verdict {
-            Verdict::Clear(rivals) if poll.terms.fence.is_some() || rivals.iter().all(is_heard) => {
+            Verdict::Vouched => {
+                poll.awaited -= 1;
+                poll.is_vouched = true;
+            }
+            Verdict::Clear(rivals)
+                if poll.terms.fence.or(poll.terms.resumes).is_some()
+                    || rivals.iter().all(is_heard) =>
+            {
                 poll.awaited -= 1;
                 poll.votes += usize::from(may_vote(&poll.terms, uptime));
             }

@@ -18,7 +18,7 @@ use super::arbiter::{Arbiter, Effect};
 use super::error::ClaimError;
 pub(crate) use super::leases::{ClaimKey, NO_SESSION};
 use super::options::ClaimOptions;
-use super::ticket::{Name, Terms};
+use super::ticket::{Name, Terms, Ticket};
 use super::wait::ClaimWait;
 use super::wire::{ClaimQuery, ReleaseQuery, ReleaseReply, Run};
 use crate::core::clock::Clock;
@@ -34,7 +34,7 @@ pub(crate) struct Claims {
     clock: Clock,
     state: Mutex<State>,
     /// Set when this node or a peer first uses claims.
-    pub(super) is_used: SetOnce<()>,
+    pub(crate) is_used: SetOnce<()>,
     /// Set when a peer first claims the name of a stream.
     pub(crate) is_used_for_streams: SetOnce<()>,
     /// Wakes the task.
@@ -50,8 +50,18 @@ pub(super) struct State {
     pub(super) chores: VecDeque<Chore>,
     /// The questions of peers whose changes have not arrived. Each link allows only a few open questions.
     pub(super) questions: Vec<Question>,
-    /// Set once the node takes no more claims.
-    refusal: Option<ClaimError>,
+    phase: Phase,
+}
+
+/// How far the node has come with its departure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    Running,
+    /// Claimants that can resume their claims keep them, and move when it suits them.
+    Draining,
+    /// Only the holders among them keep their tickets, because orphans of standbys would delay successors.
+    Leaving,
+    Ended,
 }
 
 pub(super) struct Question {
@@ -100,7 +110,7 @@ impl Claims {
                 listeners: BTreeMap::new(),
                 chores: VecDeque::new(),
                 questions: Vec::new(),
-                refusal: None,
+                phase: Phase::Running,
             }),
             is_used: SetOnce::new(),
             is_used_for_streams: SetOnce::new(),
@@ -119,10 +129,10 @@ impl Claims {
         let line = check(key, name, options)?;
         let _ = self.is_used.set(());
         self.change(|state| {
+            let may_stay = options.mark.is_some() || options.is_for_job;
             state
-                .refusal
-                .as_ref()
-                .and_then(|reason| refusal_for(name, reason))
+                .phase
+                .refusal(name, may_stay, false)
                 .map_or(Ok(()), Err)?;
             let profile = state.arbiter.enter(key, name, agent, options)?.profile();
             if let Err(error) =
@@ -178,7 +188,11 @@ impl Claims {
 
     /// Revokes the claims of a session for which `reason` returns an error.
     pub(crate) fn revoke_of(&self, session: u64, reason: impl Fn(&Name) -> Option<ClaimError>) {
-        self.change(|state| state.arbiter.revoke_all(Some(session), reason));
+        self.change(|state| {
+            state
+                .arbiter
+                .revoke_all(Some(session), |name, _| reason(name))
+        });
     }
 
     pub(crate) fn force_release(
@@ -201,7 +215,31 @@ impl Claims {
     }
 
     pub(crate) fn count_held_by_sessions(&self) -> usize {
-        self.step(|state| state.arbiter.count_held_by_sessions())
+        self.step(|state| state.arbiter.count_held_by_sessions(|_| true))
+    }
+
+    pub(crate) fn count_resumable(&self) -> usize {
+        self.step(|state| state.arbiter.count_held_by_sessions(Terms::is_resumable))
+    }
+
+    /// Returns the tickets that the data directory should have, unless they are still those of this version.
+    pub(crate) fn tickets_to_store(
+        &self,
+        version: &mut Option<u64>,
+    ) -> Option<Vec<(Name, Ticket)>> {
+        self.step(|state| {
+            let newest = state.arbiter.stored_version();
+            (std::mem::replace(version, newest) != newest).then(|| state.arbiter.tickets_to_store())
+        })
+    }
+
+    pub(crate) fn add_stored_ticket(&self, name: Name, ticket: Ticket) {
+        let _ = self.is_used.set(());
+        self.change(|state| state.arbiter.add_stored_ticket(name, ticket));
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.state.lock().phase == Phase::Draining
     }
 
     pub(crate) fn wait_of(&self, key: ClaimKey) -> Option<ClaimWait> {
@@ -216,24 +254,23 @@ impl Claims {
             .collect()
     }
 
-    /// Revokes all claims, and refuses new ones.
-    pub(crate) fn close(&self, reason: ClaimError) {
+    /// Revokes the claims that this phase does not allow, and refuses such claims from now on.
+    pub(crate) fn close(&self, phase: Phase) {
         self.change(|state| {
-            state
-                .arbiter
-                .revoke_all(None, |name| refusal_for(name, &reason));
-            state.refusal = Some(reason);
+            state.phase = state.phase.max(phase);
+            state.arbiter.revoke_all(None, |name, terms| {
+                phase.refusal(name, terms.mark.is_some(), terms.is_resumable())
+            });
         });
     }
 
-    /// Waits until all holders have released their claims, and the peers know that. Otherwise the peers would
+    /// Waits until the holders have released the claims that they cannot resume, and the peers know that. Otherwise the peers would
     /// wait for the TTL once this node has left.
     pub(crate) async fn released(&self) {
         if !self.is_used.initialized() {
             return;
         }
-        while self.step(|state| state.arbiter.has_claims_of_sessions() || !state.chores.is_empty())
-        {
+        while self.step(|state| state.arbiter.awaits_release() || !state.chores.is_empty()) {
             sleep(RELEASE_CHECK).await;
         }
         self.change(|state| state.arbiter.polls.ask_all());
@@ -270,11 +307,10 @@ impl Claims {
             .send_if_modified(|wanted| std::mem::replace(wanted, bound) != bound);
         for effect in std::mem::take(&mut state.arbiter.effects) {
             match effect {
-                Effect::Grant(key, name, terms) | Effect::Explain(key, name, terms) => {
+                Effect::Grant(key, name, terms) | Effect::Update(key, name, terms) => {
                     if let Some(listener) = state.listeners.get(&key) {
-                        listener
-                            .status
-                            .send_modify(|status| *status = Ok(terms.fence));
+                        let held = terms.fence.filter(|_| terms.resumes.is_none());
+                        listener.status.send_modify(|status| *status = Ok(held));
                     }
                     state.chores.push_back(Chore::Update(key, name, terms));
                 }
@@ -334,9 +370,17 @@ impl fmt::Debug for Claims {
     }
 }
 
-/// A draining node keeps its own claims, because it waits for its streams.
-fn refusal_for(name: &Name, reason: &ClaimError) -> Option<ClaimError> {
-    (*reason != ClaimError::Draining || !name.is_for_nodes()).then(|| reason.clone())
+impl Phase {
+    fn refusal(self, name: &Name, outlasts_drain: bool, outlasts_node: bool) -> Option<ClaimError> {
+        match self {
+            Self::Ended => Some(ClaimError::Ended),
+            // The node keeps its own claims, because it waits for its streams.
+            _ if name.is_for_nodes() => None,
+            Self::Draining if !outlasts_drain => Some(ClaimError::Draining),
+            Self::Leaving if !outlasts_node => Some(ClaimError::Draining),
+            _ => None,
+        }
+    }
 }
 
 /// Returns the topic of the claim's ticket, unless the claim is invalid.
@@ -348,6 +392,11 @@ fn check(
     if is_inbox(&name.topic) || (name.is_for_nodes() && session != NO_SESSION) {
         return Err(ClaimError::Invalid(
             "a topic that begins with _INBOX. or $TIDINGS. cannot be claimed",
+        ));
+    }
+    if options.resumes.is_some() && options.mark.is_none() {
+        return Err(ClaimError::Invalid(
+            "only an agent with a resume key can resume a claim",
         ));
     }
     // A node counts towards a quorum only once it has run for longer than the TTL.

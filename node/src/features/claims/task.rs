@@ -13,8 +13,7 @@ use tidings_transport::Transport;
 use tokio::task::{consume_budget, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::error::ClaimError;
-use super::service::{Claims, Question};
+use super::service::{Claims, Phase, Question};
 use super::ticket::{LINE_PREFIX, Name, Ticket};
 use super::wire::{ClaimQuery, ClaimReply, WRITES_BYTES_MAX};
 use crate::core::questions::Body;
@@ -256,7 +255,7 @@ impl ClaimTask {
 
 impl Drop for ClaimTask {
     fn drop(&mut self) {
-        self.claims.close(ClaimError::Ended);
+        self.claims.close(Phase::Ended);
     }
 }
 

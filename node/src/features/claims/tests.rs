@@ -183,7 +183,7 @@ impl World {
                     self.broadcast(index, || Packet::Ticket(ticket.clone()));
                     self.hosts[index].ticket = Some((ticket, true));
                 }
-                Effect::End(..) | Effect::Explain(..) => {
+                Effect::End(..) | Effect::Update(..) => {
                     self.hosts[index].ticket = Some((ticket, false))
                 }
                 Effect::Withdraw(_, id) => self.broadcast(index, || Packet::Withdrawal(id)),

@@ -3,6 +3,7 @@
 //! The tickets for the topic `t` are members of `$TIDINGS.line.t`. Their ids are UUIDs of version 8, which
 //! no subscription gets, so a session cannot forge a ticket.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tidings_identity::NodeId;
 use tidings_membership::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic};
 
 use super::wait::ClaimWait;
+use crate::features::resume_key::Mark;
 
 /// A claimed topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -19,7 +21,7 @@ pub(crate) struct Name {
     pub(crate) topic: Topic,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Ticket {
     pub(super) id: MemberId,
     pub(super) node: NodeId,
@@ -39,6 +41,12 @@ pub(super) struct Terms {
     pub(super) min_nodes: usize,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) wait: Option<ClaimWait>,
+    /// Set if the claimant can resume the claim in another session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) mark: Option<Mark>,
+    /// The fencing number of the claim that it is resuming, until it holds that claim again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) resumes: Option<u64>,
 }
 
 /// The holder of a claim, or a standby.
@@ -112,10 +120,25 @@ impl Ticket {
         }
     }
 
-    /// Holders come first, the oldest one before the others.
+    /// Holders come first, the oldest one before the others. A resumed claim goes before its earlier tickets.
     pub(super) fn rank(&self) -> impl Ord + use<> {
         let Terms { number, fence, .. } = self.terms;
-        (fence.is_none(), fence.unwrap_or(number), self.id)
+        (
+            fence.is_none(),
+            fence.unwrap_or(number),
+            Reverse(number),
+            self.id,
+        )
+    }
+
+    /// Whether the other ticket is an earlier one of the claim that this one holds, or is resuming.
+    pub(super) fn continues(&self, other: &Self) -> bool {
+        let (ours, theirs) = (&self.terms, &other.terms);
+        ours.mark.is_some()
+            && ours.mark == theirs.mark
+            && theirs.fence.is_some()
+            && theirs.fence == ours.fence.or(ours.resumes)
+            && (ours.fence.is_none() || theirs.number < ours.number)
     }
 
     pub(super) fn claimant(&self) -> Claimant {
@@ -130,6 +153,15 @@ impl Ticket {
 impl Terms {
     pub(super) fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms.into())
+    }
+
+    pub(super) fn greatest_number(&self) -> u64 {
+        self.fence.unwrap_or(0).max(self.number)
+    }
+
+    /// Whether the claim is held, and outlasts its session.
+    pub(super) fn is_resumable(&self) -> bool {
+        self.mark.is_some() && self.fence.is_some()
     }
 
     pub(super) fn needs_quorum(&self) -> bool {

@@ -39,6 +39,8 @@ pub(super) enum Verdict {
     Behind(MemberId),
     /// No ticket of the peer goes first. These other nodes have tickets too, and must speak for themselves.
     Clear(Vec<Run>),
+    /// The ticket resumes a claim whose earlier ticket the peer knows.
+    Vouched,
 }
 
 /// An operator releases a claim.

@@ -34,6 +34,7 @@ pub fn job_frame(frame: &[u8]) {
         pattern: ">".parse().expect("it is a pattern"),
         slots: 2,
         agent: None,
+        mark: None,
     };
     let (worker, _) = workers.add(profile, 1, None).expect("it is the first");
     for message in &messages {

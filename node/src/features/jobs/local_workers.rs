@@ -10,6 +10,8 @@
 //!
 //! A serial attempt that is stopped still counts as running until its worker lets go of it, or its
 //! stop timeout has passed. So the next job of its key does not start beside a handler that is still busy.
+//!
+//! A suspended attempt is reported as lost and forgotten, because its job's owner is the one that waits for the agent.
 
 mod attempt;
 mod outcomes;
@@ -18,11 +20,12 @@ mod slots;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::NodeId;
+use tidings_membership::Topic;
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
@@ -36,9 +39,10 @@ use super::error::JobError;
 use super::id::JobId;
 use super::info::StopReason;
 use super::protocol::{Offer, Order, Outcome, Report, WORKERS_MAX, WorkerNumber, WorkerProfile};
-use super::record::shorten;
+use super::record::{Spec, Task, shorten};
 use crate::core::access::grant::Grant;
 use crate::core::message::Message;
+use crate::features::resume_key::Mark;
 
 #[derive(Debug, Default)]
 pub(super) struct LocalWorkers {
@@ -50,6 +54,8 @@ pub(super) struct LocalWorkers {
     /// By session, the attempt that runs alone. It may outlive its worker.
     running_alone: BTreeMap<u64, Ticket>,
     is_draining: bool,
+    /// The connected schedulers that run release 0.5, and so wait for no agent.
+    pub(super) without_marks: BTreeSet<NodeId>,
     pub(super) outcomes: Outcomes,
     pub(super) outputs: Outputs,
     last_number: u64,
@@ -65,6 +71,20 @@ pub(super) struct Taken {
     pub(super) message: Message,
     pub(super) stop: Arc<SetOnce<StopReason>>,
     pub(super) is_serial: bool,
+    pub(super) is_resumable: bool,
+}
+
+/// An attempt that an agent may continue on this node, according to the record of this holder.
+pub(super) struct Resumed<'a> {
+    pub(super) id: JobId,
+    pub(super) attempt: u32,
+    pub(super) holder: NodeId,
+    pub(super) spec: &'a Spec,
+    pub(super) task: Task,
+    pub(super) session: u64,
+    /// The worker with the reserved slot.
+    pub(super) worker: Option<WorkerNumber>,
+    pub(super) mark: Mark,
 }
 
 impl LocalWorkers {
@@ -77,9 +97,22 @@ impl LocalWorkers {
         self.by_job.len()
     }
 
+    /// Returns the number of serial attempts whose keys the end of this node would free.
     pub(super) fn running_serial(&self) -> usize {
+        self.count_running(|attempt| attempt.is_serial && !attempt.is_resumable())
+    }
+
+    pub(super) fn running_resumable(&self) -> usize {
+        self.count_running(Attempt::is_resumable)
+    }
+
+    pub(super) fn running_in(&self, session: u64) -> usize {
+        self.count_running(|attempt| attempt.session == session)
+    }
+
+    fn count_running(&self, is_counted: impl Fn(&Attempt) -> bool) -> usize {
         let running = self.by_job.values().map(|ticket| &self.attempts[ticket]);
-        running.filter(|attempt| attempt.is_serial).count()
+        running.filter(|attempt| is_counted(attempt)).count()
     }
 
     /// Returns the session and the profile of each worker, oldest first.
@@ -108,7 +141,7 @@ impl LocalWorkers {
         }
         self.last_number += 1;
         self.reports
-            .push((None, Report::Joined(self.last_number, profile.clone())));
+            .push((None, Report::joined(self.last_number, &profile)));
         let mut worker = Worker::new(profile, session, grant);
         worker.is_paused = self.is_draining;
         let signal = Arc::clone(&worker.signal);
@@ -153,9 +186,11 @@ impl LocalWorkers {
         }
     }
 
-    /// Tells the workers of serial jobs to give them back.
+    /// Tells the workers of serial jobs to give them back, unless they can resume them.
     pub(super) fn stop_serial(&mut self, now: Instant) {
-        for ticket in select(&self.attempts, |attempt| attempt.is_serial) {
+        for ticket in select(&self.attempts, |attempt| {
+            attempt.is_serial && !attempt.is_resumable()
+        }) {
             self.begin_release(ticket, now);
         }
     }
@@ -170,8 +205,101 @@ impl LocalWorkers {
         }
     }
 
+    /// Lets the resumable attempts of one session, or of all, wait for their agents.
+    pub(super) fn suspend(&mut self, session: Option<u64>, now: Instant) {
+        for ticket in select(&self.attempts, |attempt| {
+            attempt.is_resumable() && session.is_none_or(|session| session == attempt.session)
+        }) {
+            self.stop(ticket, StopReason::Ended, Outcome::Lost, now);
+            self.end_stop(ticket, now);
+        }
+    }
+
+    /// Takes a slot of the session's first worker for a topic, and returns that worker.
+    pub(super) fn reserve_slot(&mut self, session: u64, topic: &Topic) -> Option<WorkerNumber> {
+        let (number, worker) = self.workers.iter_mut().find(|(_, worker)| {
+            worker.session == session && worker.profile.pattern.matches(topic)
+        })?;
+        worker.take_slot();
+        Some(*number)
+    }
+
+    pub(super) fn free_reserved_slot(&mut self, number: WorkerNumber) {
+        self.free_slot(number, NO_TICKET);
+    }
+
+    fn free_slot(&mut self, number: WorkerNumber, ticket: Ticket) {
+        if let Some(worker) = self.workers.get_mut(&number) {
+            worker.free_slot(ticket);
+            self.invite(number);
+        }
+    }
+
+    pub(super) fn resume_attempt(
+        &mut self,
+        resumed: Resumed<'_>,
+        now: Instant,
+    ) -> Result<Taken, StopReason> {
+        let Resumed {
+            id,
+            attempt: number,
+            ..
+        } = resumed;
+        if self.outcomes.of(id, number).is_some() {
+            return Err(StopReason::Superseded);
+        }
+        // This node may not have noticed yet that the agent's last connection has ended.
+        if let Some(former) = self.by_job.get(&id).map(|ticket| &self.attempts[ticket]) {
+            let is_same = former.mark == Some(resumed.mark) && former.number() == number;
+            if !is_same || former.stop.set(StopReason::Superseded).is_err() {
+                return Err(*former.stop.get().unwrap_or(&StopReason::Superseded));
+            }
+            self.outputs.end(id, &Outcome::Lost);
+        }
+        let mut attempt = Attempt {
+            worker: resumed.worker,
+            is_taken: true,
+            mark: Some(resumed.mark),
+            announce_at: Some(now),
+            ..Attempt::new(
+                id,
+                resumed.spec,
+                resumed.session,
+                (resumed.holder, number),
+                now,
+            )
+        };
+        self.reports.extend(attempt.announce(now));
+        let ticket = self.insert(attempt);
+        Ok(self.hand_out(ticket, resumed.task.message(resumed.spec)))
+    }
+
+    fn insert(&mut self, attempt: Attempt) -> Ticket {
+        self.last_number += 1;
+        self.by_job.insert(attempt.id, self.last_number);
+        self.attempts.insert(self.last_number, attempt);
+        self.last_number
+    }
+
+    fn hand_out(&mut self, ticket: Ticket, message: Message) -> Taken {
+        let attempt = &self.attempts[&ticket];
+        self.outputs.begin(attempt.id, attempt.number());
+        Taken {
+            ticket,
+            id: attempt.id,
+            attempt: attempt.number(),
+            message,
+            stop: Arc::clone(&attempt.stop),
+            is_serial: attempt.is_serial,
+            is_resumable: attempt.mark.is_some(),
+        }
+    }
+
     /// Ends the workers and the attempts of one session, or of all if the node is leaving.
     pub(super) fn end_session(&mut self, session: Option<u64>, now: Instant) {
+        if session.is_none() {
+            self.suspend(None, now);
+        }
         let has_ended = |other| session.is_none_or(|session| session == other);
         for number in select(&self.workers, |worker| has_ended(worker.session)) {
             self.remove(number, JobError::Ended, now);
@@ -215,17 +343,8 @@ impl LocalWorkers {
             if std::mem::take(&mut attempt.is_withheld) {
                 self.running_alone.insert(attempt.session, ticket);
             }
-            let taken = Taken {
-                ticket,
-                id: attempt.id,
-                attempt: attempt.schedulers.last().map_or(1, |(_, number)| *number),
-                message,
-                stop: Arc::clone(&attempt.stop),
-                is_serial: attempt.is_serial,
-            };
-            self.outputs.begin(taken.id, taken.attempt);
             self.invite(number);
-            return Some(taken);
+            return Some(self.hand_out(ticket, message));
         }
     }
 
@@ -258,9 +377,8 @@ impl LocalWorkers {
         if stopped.is_none() {
             self.report(attempt.id, attempt.schedulers, outcome, now);
         }
-        if let Some(worker) = self.workers.get_mut(&attempt.worker) {
-            worker.free_slot(ticket);
-            self.invite(attempt.worker);
+        if let Some(worker) = attempt.worker {
+            self.free_slot(worker, ticket);
         }
         if self.running_alone.get(&attempt.session) == Some(&ticket) {
             self.running_alone.remove(&attempt.session);
@@ -334,6 +452,7 @@ impl LocalWorkers {
             self.end_stop(ticket, now);
         }
         for attempt in self.attempts.values_mut() {
+            self.reports.extend(attempt.announce(now));
             if std::mem::take(&mut attempt.has_unsent_progress) {
                 self.reports.extend(attempt.running(|_| true));
             }
@@ -352,11 +471,12 @@ impl LocalWorkers {
         }
         for (number, worker) in &self.workers {
             self.reports
-                .push(to_node(Report::Joined(*number, worker.profile.clone())));
+                .push(to_node(Report::joined(*number, &worker.profile)));
         }
     }
 
     pub(super) fn disconnect(&mut self, node: &NodeId) {
+        self.without_marks.remove(node);
         self.outputs.disconnect(node);
         for worker in self.workers.values_mut() {
             worker.line.retain(|other| other != node);
@@ -400,7 +520,12 @@ impl LocalWorkers {
             }
             Order::Stop(id, reason) => {
                 if let Some(&ticket) = self.by_job.get(&id) {
-                    self.stop(ticket, reason, Outcome::Lost, now);
+                    let outcome = match self.attempts[&ticket].mark {
+                        // After a loss, the scheduler would wait for the agent.
+                        Some(_) => Outcome::Released,
+                        None => Outcome::Lost,
+                    };
+                    self.stop(ticket, reason, outcome, now);
                 }
             }
             Order::Settled(id, number) => self.outcomes.settle(from, id, number),
@@ -429,27 +554,21 @@ impl LocalWorkers {
         if !worker.may_receive(&offer.spec) {
             return self.send(from, Report::Ended(id, number, Outcome::Forbidden));
         }
-        self.last_number += 1;
-        worker.accept(self.last_number, offer.task.message(&offer.spec), is_alone);
+        worker.accept(
+            self.last_number + 1,
+            offer.task.message(&offer.spec),
+            is_alone,
+        );
         let attempt = Attempt {
-            id,
-            topic: offer.spec.topic.clone(),
-            worker: offer.worker,
-            session: worker.session,
-            schedulers: vec![(from.clone(), number)],
-            stop: Arc::default(),
-            deadline: offer.spec.deadline_ms().map(Duration::from_millis),
-            last_sign: now,
-            progress: None,
-            has_unsent_progress: false,
+            worker: Some(offer.worker),
             is_withheld: is_alone,
-            is_taken: false,
-            is_serial: offer.spec.line().is_some(),
-            stop_timeout: STOP_TIMEOUT,
-            stopping: None,
+            mark: worker
+                .profile
+                .mark
+                .filter(|_| !self.without_marks.contains(from)),
+            ..Attempt::new(id, &offer.spec, worker.session, (from.clone(), number), now)
         };
-        self.attempts.insert(self.last_number, attempt);
-        self.by_job.insert(id, self.last_number);
+        self.insert(attempt);
     }
 
     /// Lets a scheduler have the outcome of a running attempt. Returns false if there is none.
@@ -461,6 +580,7 @@ impl LocalWorkers {
         attempt.schedulers.retain(|(other, _)| other != node);
         attempt.schedulers.push((node.clone(), number));
         attempt.has_unsent_progress = attempt.progress.is_some();
+        attempt.announce_at = None;
         true
     }
 
@@ -488,4 +608,6 @@ fn select<T>(numbered: &BTreeMap<u64, T>, is_wanted: impl Fn(&T) -> bool) -> Vec
     wanted.map(|(number, _)| *number).collect()
 }
 
+/// Tickets begin at 1.
+const NO_TICKET: Ticket = 0;
 const OF_SESSION_MAX: usize = 256;

@@ -13,6 +13,7 @@ use super::id::JobId;
 use super::info::{JobAction, JobCounts, JobReceipt, JobState, JobStream, StopReason};
 use super::options::Due;
 use super::record::{Commit, Content, LineId, OwedTombstone, Record, Spec, Task, Tombstone};
+use crate::features::resume_key::Mark;
 
 /// A message on a channel.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -71,6 +72,10 @@ pub(crate) enum Report {
     Running(JobId, u32, Option<String>),
     /// This attempt has ended.
     Ended(JobId, u32, Outcome),
+    /// Like `Joined`, for a worker whose agent can resume its attempts.
+    JoinedWithMark(WorkerNumber, WorkerProfile, Mark),
+    /// The agent with this mark has resumed this attempt here. It is repeated until the job's owner claims the attempt.
+    Resumed(JobId, u32, Mark),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -79,6 +84,9 @@ pub(crate) struct WorkerProfile {
     pub(crate) pattern: Pattern,
     pub(crate) slots: usize,
     pub(crate) agent: Option<AgentName>,
+    /// Travels in [`Report::JoinedWithMark`].
+    #[serde(skip)]
+    pub(crate) mark: Option<Mark>,
 }
 
 /// How an attempt has ended.
@@ -93,7 +101,7 @@ pub(crate) enum Outcome {
     Abandoned,
     /// The worker has given the job back, which is not a failure.
     Released,
-    /// The node does not know the attempt, or was told to stop it.
+    /// The node does not know the attempt, was told to stop it, or has lost its agent. The agent may resume it.
     Lost,
     /// No worker has seen the job, because the slot was taken or the worker has left.
     Declined,
@@ -268,6 +276,24 @@ pub(crate) struct TopicRow {
     pub(super) workers: usize,
 }
 
+impl Report {
+    pub(super) fn joined(number: WorkerNumber, profile: &WorkerProfile) -> Self {
+        match profile.mark {
+            Some(mark) => Self::JoinedWithMark(number, profile.clone(), mark),
+            None => Self::Joined(number, profile.clone()),
+        }
+    }
+
+    /// Returns the report as a peer understands it whose version is below [`RESUME_VERSION`].
+    pub(super) fn without_marks(self) -> Option<Self> {
+        match self {
+            Self::JoinedWithMark(number, profile, _) => Some(Self::Joined(number, profile)),
+            Self::Resumed(..) => None,
+            report => Some(report),
+        }
+    }
+}
+
 impl Outcome {
     /// Whether the worker's node keeps the outcome until it is [settled](Order::Settled). If one of
     /// the others is lost, the scheduler's next claim finds the attempt lost, which does no harm.
@@ -288,6 +314,8 @@ impl From<Replication> for JobMessage {
     }
 }
 
+/// The first version of the protocol in which attempts can be resumed.
+pub(super) const RESUME_VERSION: u16 = 13;
 /// How long a query waits for a change. It is shorter than the time for which an asker waits for any answer.
 pub(super) const QUERY_WAIT: Duration = Duration::from_secs(5);
 /// The most jobs or topics in one answer.

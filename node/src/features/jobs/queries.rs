@@ -36,6 +36,11 @@ impl Router {
         sight: &impl Sight,
         id: JobId,
     ) -> Result<(NodeId, JobInfo), JobError> {
+        let (node, found) = self.find_record(id).await?;
+        Ok((node, visible(sight, found, id)?))
+    }
+
+    pub(super) async fn find_record(&self, id: JobId) -> Result<(NodeId, Found), JobError> {
         let mut best: Option<(NodeId, Box<Found>)> = None;
         let mut is_complete = true;
         let mut asked = BTreeSet::new();
@@ -46,7 +51,7 @@ impl Router {
             while let Some((node, answer)) = answers.next().await {
                 match answer {
                     Some(Answer::Job(found)) if found.record.status.owner.node == node => {
-                        return Ok((node, visible(sight, *found, id)?));
+                        return Ok((node, *found));
                     }
                     Some(Answer::Job(found)) => {
                         let status = &found.record.status;
@@ -69,7 +74,7 @@ impl Router {
             next.retain(|node| may_know(node) && !asked.contains(node));
         }
         match best {
-            Some((node, found)) => Ok((node, visible(sight, *found, id)?)),
+            Some((node, found)) => Ok((node, *found)),
             None if is_complete => Err(JobError::Unknown(id)),
             None => Err(JobError::Unreachable(id)),
         }

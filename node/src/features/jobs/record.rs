@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::core::message::Message;
 use crate::core::message::headers::Headers;
 use crate::core::message::sender::Sender;
 use crate::core::questions::encode;
+use crate::features::resume_key::{EXCLUSIVE_WAIT, Mark, ResumeKey};
 use crate::features::spans::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 
 /// Everything about a job except its [`Content`].
@@ -259,6 +261,29 @@ impl Spec {
 impl Record {
     pub(super) fn placement(&self) -> Placement {
         Placement::of(&self.status, self.spec.copies)
+    }
+
+    /// Returns the mark of the agent that can resume the running attempt.
+    pub(super) fn mark(&self) -> Option<Mark> {
+        let mark = NonZeroU64::new(self.status.delay_ms).map(Mark);
+        mark.filter(|_| self.status.state == JobState::Running)
+    }
+
+    pub(super) fn set_mark(&mut self, mark: Option<Mark>) {
+        debug_assert_eq!(self.status.state, JobState::Running);
+        self.status.delay_ms = mark.map_or(0, |mark| mark.0.get());
+    }
+
+    pub(super) fn is_resumable_by(&self, attempt: u32, mark: Mark) -> bool {
+        self.status.attempt == attempt && self.mark() == Some(mark)
+    }
+
+    /// Returns for how long the running attempt waits for its agent after a loss, if it can be resumed.
+    pub(super) fn resume_wait(&self) -> Option<Duration> {
+        self.mark().map(|_| match self.spec.serial() {
+            Some(_) => EXCLUSIVE_WAIT,
+            None => ResumeKey::OUTAGE_MAX,
+        })
     }
 
     /// Returns when the TTL of a job begins. For a delayed job or a schedule, that is the time at which it was

@@ -20,7 +20,7 @@ use tracing::warn;
 use self::end::End;
 use super::channel::UNSENT_BYTES_MAX;
 use super::local_workers::LocalWorkers;
-use super::protocol::{Answer, JobMessage, Order, Query};
+use super::protocol::{Answer, JobMessage, Order, Query, RESUME_VERSION};
 use super::scheduler::{Input, Output};
 use super::seal::Sealer;
 use super::sides::YieldingNodes;
@@ -331,6 +331,13 @@ impl State {
         };
         let _ = self.inputs.send((input, None));
         self.workers.connect(node);
+        if end
+            .peer
+            .as_ref()
+            .is_some_and(|peer| peer.0.version() < RESUME_VERSION)
+        {
+            self.workers.without_marks.insert(node.clone());
+        }
     }
 
     fn stop(&mut self, node: &NodeId, has_left: bool) {
@@ -356,8 +363,12 @@ impl State {
             for (to, report) in std::mem::take(&mut self.workers.reports) {
                 let all = self.ends.keys().filter(|_| to.is_none());
                 for node in to.iter().chain(all) {
+                    let report = match self.workers.without_marks.contains(node) {
+                        true => report.clone().without_marks(),
+                        false => Some(report.clone()),
+                    };
                     let messages = by_node.entry(node.clone()).or_default();
-                    messages.push(JobMessage::Report(report.clone()));
+                    messages.extend(report.map(JobMessage::Report));
                 }
             }
             for (node, messages) in by_node {

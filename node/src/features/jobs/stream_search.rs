@@ -34,16 +34,17 @@ impl Router {
         let was_read = |read: &JobStream| {
             read.attempt == job.attempt && Some(read.stream.node()) == job.worker_node.as_ref()
         };
-        if !after.is_some_and(was_read) {
-            match self.ask_worker(&job, after).await {
-                Some(Answer::Stream(Some(stream))) if Some(&stream) != after => {
-                    return Ok(NextStream::Stream(stream));
-                }
-                Some(Answer::Stream(_)) => {}
-                _ if job.state == JobState::Done => return Err(JobError::OutputMissing(id)),
-                // The job's failure says more than the loss of its output.
-                _ => {}
+        // An attempt that was resumed has a further stream, even if it has stayed on its node.
+        match self.ask_worker(&job, after).await {
+            Some(Answer::Stream(Some(stream))) if Some(&stream) != after => {
+                return Ok(NextStream::Stream(stream));
             }
+            Some(Answer::Stream(_)) => {}
+            _ if job.state == JobState::Done && !after.is_some_and(was_read) => {
+                return Err(JobError::OutputMissing(id));
+            }
+            // The job's failure says more than the loss of its output.
+            _ => {}
         }
         Ok(NextStream::Ended(Box::new(job)))
     }

@@ -13,7 +13,7 @@ use super::config::DAY_MS;
 use super::error::JobError;
 use super::id::JobId;
 use super::info::StopReason;
-use super::local_workers::{STOP_TIMEOUT, Ticket, WorkerSignal};
+use super::local_workers::{STOP_TIMEOUT, Taken, Ticket, WorkerSignal};
 use super::protocol::{Outcome, WorkerNumber, WorkerProfile};
 use super::record::shorten;
 use super::router::Router;
@@ -75,6 +75,7 @@ pub struct Job {
     message: Message,
     stop: Arc<SetOnce<StopReason>>,
     stop_timeout: Option<Duration>,
+    is_resumable: bool,
     result_bytes_max: usize,
 }
 
@@ -129,17 +130,7 @@ impl Worker {
         let taken = self
             .router
             .workers(|workers, now| workers.take(self.number, now))?;
-        Some(Job {
-            router: Arc::clone(&self.router),
-            session: Arc::clone(&self.session),
-            ticket: Some(taken.ticket),
-            id: taken.id,
-            attempt: taken.attempt,
-            message: self.session.trace_delivery(taken.message),
-            stop: taken.stop,
-            stop_timeout: taken.is_serial.then_some(STOP_TIMEOUT),
-            result_bytes_max: self.session.result_bytes_max(),
-        })
+        Some(Job::new(&self.router, &self.session, taken))
     }
 }
 
@@ -165,6 +156,25 @@ impl WorkerControl {
 }
 
 impl Job {
+    pub(super) fn new(
+        router: &Arc<Router>,
+        session: &Arc<dyn WorkerSession>,
+        taken: Taken,
+    ) -> Self {
+        Self {
+            router: Arc::clone(router),
+            session: Arc::clone(session),
+            ticket: Some(taken.ticket),
+            id: taken.id,
+            attempt: taken.attempt,
+            message: session.trace_delivery(taken.message),
+            stop: taken.stop,
+            stop_timeout: taken.is_serial.then_some(STOP_TIMEOUT),
+            is_resumable: taken.is_resumable,
+            result_bytes_max: session.result_bytes_max(),
+        }
+    }
+
     /// The id of the job, which is the same in every attempt.
     pub fn id(&self) -> JobId {
         self.id
@@ -173,6 +183,12 @@ impl Job {
     /// The number of this delivery, from 1. With a greater one, a worker may have begun the job before.
     pub fn attempt(&self) -> u32 {
         self.attempt
+    }
+
+    /// Whether the agent can [resume](crate::Session::resume_job) this attempt after it was [stopped](Self::stopped)
+    /// with [`Ended`](StopReason::Ended). That needs a resume key, and an owner newer than release 0.5.
+    pub fn is_resumable(&self) -> bool {
+        self.is_resumable
     }
 
     /// The topic, headers, payload and [sender](Message::sender) of the job.
@@ -352,6 +368,18 @@ impl Router {
 
     pub(crate) fn running_serial_attempts(&self) -> usize {
         self.workers(|workers, _| workers.running_serial())
+    }
+
+    pub(crate) fn resumable_attempts(&self) -> usize {
+        self.workers(|workers, _| workers.running_resumable())
+    }
+
+    pub(crate) fn has_attempts(&self, session: u64) -> bool {
+        self.workers(|workers, _| workers.running_in(session) > 0)
+    }
+
+    pub(crate) fn suspend_session(&self, session: u64) {
+        self.workers(|workers, now| workers.suspend(Some(session), now));
     }
 
     /// Takes the serial jobs from their workers, and waits until the workers have let go of them.

@@ -1,11 +1,13 @@
 //! The JSON with which `tidings mcp serve` attaches its agent to a node.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::{AgentName, Pattern};
+use tidings::jobs::JobId;
+use tidings::{AgentName, Pattern, Topic};
 
 /// The request that attaches an MCP agent. The agent lives as long as the response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +35,26 @@ pub struct SessionAttachRequest {
     pub agent: AttachRequest,
     /// A random number, which gives the session [its own mail](McpAgentName::mail_of_session).
     pub session: Option<u32>,
+    /// Lets the agent's jobs and claims outlast a restart of its node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub work: Option<AttachedWork>,
+}
+
+/// The work that an agent resumes when it is attached again.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[schemars(inline)]
+pub struct AttachedWork {
+    /// A random secret of at least 16 characters, which is the same in each request of the agent.
+    pub key: String,
+    /// The topic and the attempt of each job that the agent has taken, by the job's id.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, (String, u32)>")]
+    pub jobs: BTreeMap<JobId, (Topic, u32)>,
+    /// The fencing number of each claim that the agent holds, by its topic.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, u64>")]
+    pub claims: BTreeMap<Topic, u64>,
 }
 
 impl SessionAttachRequest {
@@ -41,6 +63,7 @@ impl SessionAttachRequest {
         Self {
             agent,
             session: Some(session),
+            work: None,
         }
     }
 }

@@ -212,6 +212,7 @@ async fn open_session(
         true => credentials.scope()?,
         false => admitted.scope,
     };
+    let resume_key = credentials.resume_key()?;
     let opened = context.node.session(SessionOptions {
         scope: scope.unwrap_or_else(|| context.config.scope.clone()),
         agent: options.name.as_deref().and_then(AgentName::nearest),
@@ -226,5 +227,8 @@ async fn open_session(
         }
         _ => CloseReason::NodeStopped,
     })?;
+    if let Some(key) = resume_key {
+        session.set_resume_key(key);
+    }
     Ok((session, inbox, admitted.token.map(|token| token.login)))
 }

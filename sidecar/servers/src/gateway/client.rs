@@ -101,6 +101,8 @@ pub(super) struct Client {
     /// Whether backpressure applies: the client may have to wait before its next operation, because
     /// a mailbox or a publish window is too full.
     pub(super) has_backpressure: bool,
+    /// Whether the client has said that it will resume its work after closing this connection.
+    pub(super) is_moving: bool,
     /// Assured messages whose outcomes are pending, each with the subject for the answer.
     pub(super) assured: JoinSet<(Topic, Outcomes)>,
     pub(super) out: Output,
@@ -137,6 +139,7 @@ impl Client {
             senders: Box::default(),
             context: Arc::clone(context),
             has_backpressure: false,
+            is_moving: false,
             assured: JoinSet::new(),
             out,
         }
@@ -169,6 +172,10 @@ impl Client {
         let outcome = match op {
             Op::Ping => {
                 self.confirm_claims();
+                // A PONG would confirm claims and answers that the client has to resume elsewhere.
+                if self.is_suspended() {
+                    return Ok(0);
+                }
                 if let Some(sum) = self.receipts.take() {
                     reply::receipt(&mut self.out, &sum);
                 }
@@ -198,6 +205,11 @@ impl Client {
             }
             Err(error) => self.refuse(op, error).map(|()| 0),
         }
+    }
+
+    /// Whether the client's work waits for its next connection, because this one is about to close.
+    fn is_suspended(&self) -> bool {
+        self.session.is_resumable() && self.session.has_ended()
     }
 
     /// Whether the client can handle another INFO.
@@ -359,6 +371,8 @@ const GAPS: &str = "$TIDINGS.gaps";
 const SENDERS: &str = "$TIDINGS.senders";
 /// A subscription to this subject turns the connection's `-ERR` for refused operations into messages.
 const REFUSALS: &str = "$TIDINGS.refusals";
+/// After a subscription to this subject, closing the connection does not free the client's resumable work.
+const MOVING: &str = "$TIDINGS.moving";
 /// A request to this prefix and a topic publishes on the topic, and is answered with the receipt.
 const PUBLISH_PREFIX: &str = "$TIDINGS.publish.";
 

@@ -60,6 +60,9 @@ pub(super) async fn run(
                 | io::ErrorKind::BrokenPipe
         )
     );
+    if !is_closed_by_client || connection.client.is_moving {
+        connection.client.session.suspend();
+    }
     connection.client.claims.end_all(is_closed_by_client);
     connection.client.release_jobs_if_sent_away(is_stopping);
     if is_stopping {
@@ -234,6 +237,9 @@ impl Connection {
         // The last chunks of a stream may still be in the output.
         let is_sending = record.is_busy() && out_bytes > 0;
         record.set_busy(jobs.has_attempts() || self.client.streams.is_busy() || is_sending);
+        record.set_resumes_claims(
+            self.client.session.is_resumable() && !self.client.claims.is_empty(),
+        );
         if self.client.must_wait() && self.may_take_deliveries() {
             self.client.claims.hold_back();
         }

@@ -210,6 +210,7 @@ impl ClientRegistration {
 
 impl Drop for ClientRegistration {
     fn drop(&mut self) {
+        self.record.set_busy(false);
         self.clients.leave(&self.record, &self.close_reason);
     }
 }

@@ -3,12 +3,13 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use serde_json::json;
 use tidings::errors::SubscribeError;
 use tidings::jobs::{JobFilter, JobId, JobInfo, JobState};
-use tidings::{Metadata, Pattern, Sender, SubscribeOptions};
+use tidings::{Metadata, Pattern, ResumeKey, Sender, SubscribeOptions};
 use tokio::time::{Instant, sleep_until};
 
 use super::format::tool_error::InboxError;
@@ -16,7 +17,7 @@ use super::inbox::agent_inbox::AgentInbox;
 use super::inbox::attachment::Attachment;
 use super::inbox::inbox_handle::InboxHandle;
 use super::shared::Shared;
-use crate::api::{AttachEvent, AttachRequest, SessionAttachRequest};
+use crate::api::{AttachEvent, AttachRequest, AttachedWork, SessionAttachRequest};
 use crate::common::caller::Caller;
 
 /// Keeps an agent's inbox open. Dropping it ends the inbox, and gives its jobs back.
@@ -25,6 +26,8 @@ pub(crate) struct AttachedAgent {
     handle: InboxHandle,
     inbox: Arc<AgentInbox>,
     request: AttachRequest,
+    /// The work to resume before the first event, and none after it.
+    earlier_work: Option<AttachedWork>,
     next_look: Instant,
     last_notice: Option<Instant>,
     /// The jobs that were waiting at the last look, each with its number of attempts. There are at
@@ -39,6 +42,7 @@ impl AttachedAgent {
         SessionAttachRequest {
             agent: mut request,
             session,
+            work,
         }: SessionAttachRequest,
     ) -> Result<Self, InboxError> {
         let name = request.name.clone();
@@ -46,6 +50,8 @@ impl AttachedAgent {
         let (handle, inbox) = shared
             .inboxes
             .open(caller, scope, Some(name.agent().clone()))?;
+        let key = work.as_ref().and_then(|work| ResumeKey::new(&work.key));
+        key.inspect(|key| inbox.session.set_resume_key(*key));
         request.jobs.retain(|pattern| *pattern != name.mail());
         request.jobs.insert(0, name.mail());
         // A role may allow only the mail that all sessions share.
@@ -57,6 +63,7 @@ impl AttachedAgent {
             handle,
             inbox,
             request,
+            earlier_work: Some(work.unwrap_or_default()),
             next_look: Instant::now(),
             last_notice: None,
             known: HashSet::new(),
@@ -73,21 +80,21 @@ impl AttachedAgent {
         };
         let attachment = || Attachment::new(name.clone(), own_mail, agent.request.resumed);
         let attachment = agent.inbox.attachment.get_or_init(attachment);
+        attachment.needs_warning.fetch_and(key.is_none(), Relaxed);
         attachment.subscribe(session, &[name.topic()], &options)?;
         Ok(agent)
     }
 
-    pub(crate) fn first_event(&self) -> AttachEvent {
-        AttachEvent::Attached {
-            inbox: self.handle.to_string(),
-        }
-    }
-
-    /// Waits for the next notice. Returns `None` once the node leaves, or the agent has lost its
+    /// Waits for the next event. Returns `None` once the node leaves, or the agent has lost its
     /// permission.
     pub(crate) async fn next_event(&mut self) -> Option<AttachEvent> {
         let leaving = self.shared.node.leaving().clone();
         let next = async {
+            if let Some(work) = self.earlier_work.take() {
+                self.inbox.resume(&self.shared.node, work).await;
+                let inbox = self.handle.to_string();
+                return Some(AttachEvent::Attached { inbox });
+            }
             loop {
                 sleep_until(self.next_look).await;
                 let topic = self.request.name.topic();

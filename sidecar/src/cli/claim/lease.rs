@@ -1,26 +1,49 @@
-//! Renews a claim on one connection, and knows until when it is safe.
+//! Renews a claim, knows until when it is safe, and resumes it on a new connection.
 
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use serde_json::Value;
-use tidings::{Message, Topic};
+use tidings::{Message, ResumeKey, Topic};
+use tidings_servers::address::Address;
 use tidings_servers::api::{ClaimEnd, ClaimNotice};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cli::client::connection::Client;
-use crate::cli::client::retry::temporary;
+use crate::cli::client::failover::Failover;
+use crate::cli::client::retry::{is_temporary, temporary};
+use crate::cli::output;
+
+/// A topic, and the options with which it is claimed.
+pub(super) struct Request<'a> {
+    pub(super) topic: &'a Topic,
+    pub(super) ttl: Duration,
+    pub(super) min_nodes: u16,
+    pub(super) waits: bool,
+}
 
 /// A claim that is held or awaited. After an error, it can only be released.
 pub(super) struct Lease<'a> {
-    pub(super) client: &'a mut Client,
+    request: &'a Request<'a>,
+    failover: &'a mut Failover,
+    pub(super) server: Address,
+    pub(super) client: Client,
     pub(super) ttl: Duration,
     /// How long before the end of its safe time an unconfirmed claim counts as lost.
     pub(super) margin: Duration,
+    fence: Option<u64>,
     /// When the last renewal that the node has confirmed was sent.
     renewed_at: Instant,
     /// When the unanswered PING was sent.
     pinged_at: Option<Instant>,
+    outage: Option<Outage>,
+}
+
+/// The time between the end of the holder's connection and the resumption of its claim.
+struct Outage {
+    since: Instant,
+    /// When the present connection has asked for the claim. None while there is no connection.
+    asked_at: Option<Instant>,
 }
 
 pub(super) enum Event {
@@ -32,6 +55,8 @@ pub(super) enum Event {
         reason: String,
     },
     Renewed,
+    /// The claim is renewed on a new connection.
+    Resumed,
     Message(Message),
 }
 
@@ -62,51 +87,94 @@ impl Ended {
     }
 }
 
-/// Subscribes to the subject of a claim with these options, and returns when its first TTL began.
-pub(super) async fn join_line(
-    client: &mut Client,
-    options: &str,
-    topic: &Topic,
-) -> anyhow::Result<Instant> {
-    client.require("claims")?;
-    let explain = if client.explains_claims() {
-        ",explain=true"
-    } else {
-        ""
-    };
-    let subject = format!("$TIDINGS.claim.{options}{explain}.{topic}").parse()?;
-    // The time for authentication must not count towards the TTL.
-    client.flush().await?;
-    let joined_at = Instant::now();
-    client.subscribe(&subject, None).await?;
-    client.flush().await?;
-    // A draining node has to fail here, so that the next node is tried.
-    match client.early.front().cloned().map(event_of) {
-        Some(Err(error)) if Ended::may_pass(&error) => Err(temporary(error)),
-        Some(Err(error)) => Err(error),
-        _ => Ok(joined_at),
+impl Request<'_> {
+    /// Joins the line, and returns when the claim's first TTL began.
+    pub(super) async fn join_line(&self, client: &mut Client) -> anyhow::Result<Instant> {
+        client.require("claims")?;
+        // The time for authentication must not count towards the TTL.
+        client.flush().await?;
+        let joined_at = Instant::now();
+        let explain = if client.explains_claims() {
+            ",explain=true"
+        } else {
+            ""
+        };
+        self.subscribe(client, explain).await?;
+        client.flush().await?;
+        // A draining node has to fail here, so that the next node is tried.
+        match client.early.front().cloned().map(event_of) {
+            Some(Err(error)) if Ended::may_pass(&error) => Err(temporary(error)),
+            Some(Err(error)) => Err(error),
+            _ => Ok(joined_at),
+        }
+    }
+
+    /// Resumes a claim only to release it, because its successor would otherwise wait for the TTL.
+    pub(super) async fn give_back(&self, client: &mut Client, fence: u64) -> anyhow::Result<()> {
+        if client.can_resume {
+            self.subscribe(client, &format!(",resume={fence}")).await?;
+            client.send().await?;
+            let _ = timeout(GIVE_BACK_MAX, client.next()).await;
+            client.unsubscribe_last(None).await?;
+            client.flush().await?;
+            client.early.clear();
+        }
+        Ok(())
+    }
+
+    async fn subscribe(&self, client: &mut Client, more_options: &str) -> anyhow::Result<()> {
+        let Self {
+            topic,
+            min_nodes,
+            waits,
+            ..
+        } = self;
+        let ttl = self.ttl.as_millis();
+        let subject = format!(
+            "$TIDINGS.claim.ttl={ttl}ms,min_nodes={min_nodes},wait={waits}{more_options}.{topic}"
+        );
+        client.subscribe(&subject.parse()?, None).await
     }
 }
 
 impl<'a> Lease<'a> {
-    pub(super) fn new(client: &'a mut Client, ttl: Duration, joined_at: Instant) -> Self {
+    pub(super) fn new(
+        request: &'a Request<'a>,
+        failover: &'a mut Failover,
+        (server, client, joined_at): (Address, Client, Instant),
+    ) -> Self {
         Self {
+            request,
+            failover,
+            server,
             client,
-            ttl,
+            ttl: request.ttl,
             margin: Duration::ZERO,
+            fence: None,
             renewed_at: joined_at,
             pinged_at: None,
+            outage: None,
         }
     }
 
-    /// Returns the time before which no successor starts, for as long as the connection lasts.
+    /// Returns the time before which no successor starts, unless the node takes the connection for closed.
     pub(super) fn safe_until(&self) -> Instant {
         self.renewed_at + self.ttl
     }
 
+    fn overdue_at(&self) -> Instant {
+        let given_up_at = self
+            .outage
+            .as_ref()
+            .map(|outage| outage.since + ResumeKey::OUTAGE_MAX);
+        given_up_at
+            .into_iter()
+            .fold(self.safe_until() - self.margin, Instant::min)
+    }
+
     /// Fails if the node's last confirmation is too old.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        match Instant::now() < self.safe_until() - self.margin {
+        match Instant::now() < self.overdue_at() {
             true => Ok(()),
             false => Err(temporary(anyhow!("the claim was not confirmed in time"))),
         }
@@ -116,21 +184,42 @@ impl<'a> Lease<'a> {
     pub(super) async fn held(&mut self, on_wait: impl Fn(&str)) -> anyhow::Result<u64> {
         loop {
             match self.next().await? {
-                Event::Held { fence } => return Ok(fence),
+                Event::Held { fence } => return Ok(*self.fence.insert(fence)),
                 Event::Waiting { reason } => on_wait(&reason),
-                Event::Renewed | Event::Message(_) => {}
+                Event::Renewed | Event::Resumed | Event::Message(_) => {}
             }
         }
     }
 
-    /// Renews the claim until something happens. Fails when the claim has ended.
+    /// Renews the claim until something happens. Fails when the claim has ended. Cancelling the call loses nothing.
     pub(super) async fn next(&mut self) -> anyhow::Result<Event> {
         loop {
-            let overdue_at = self.safe_until() - self.margin;
-            let step = timeout_at(overdue_at, self.step(overdue_at)).await;
+            let step = timeout_at(self.overdue_at(), self.step()).await;
             // A process that thaws finds input which is no longer true.
             self.check()?;
-            if let Some(event) = step.unwrap_or(Ok(None))? {
+            let event = match step.unwrap_or(Ok(None)) {
+                Err(error) if is_temporary(&error) && self.can_resume() => {
+                    self.detach(&error);
+                    continue;
+                }
+                Err(error) if self.outage.is_some() => {
+                    self.fence = None;
+                    self.outage = None;
+                    return Err(temporary(anyhow!("the claim cannot be resumed: {error:#}")));
+                }
+                event => event?,
+            };
+            if let Some(Event::Held { .. }) = event
+                && let Some(Outage { asked_at, .. }) = self.outage.take()
+            {
+                self.renewed_at = asked_at.unwrap_or(self.renewed_at);
+                output::write_stderr(format_args!(
+                    "resumed {} at {}",
+                    self.request.topic, self.server
+                ));
+                return Ok(Event::Resumed);
+            }
+            if let Some(event) = event {
                 return Ok(event);
             }
             if let Some(pinged_at) = self.pinged_at.take_if(|_| !self.client.awaits_pong()) {
@@ -140,33 +229,96 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// Sends a PING if one is due, or else handles the node's next operation.
-    async fn step(&mut self, overdue_at: Instant) -> anyhow::Result<Option<Event>> {
+    fn can_resume(&self) -> bool {
+        self.fence.is_some() && self.client.can_resume
+    }
+
+    fn detach(&mut self, error: &anyhow::Error) {
+        self.failover.leave(&self.server, &self.client);
+        self.pinged_at = None;
+        let outage = self.outage.get_or_insert_with(|| {
+            output::write_stderr(format_args!("resuming {}: {error:#}", self.request.topic));
+            Outage {
+                since: Instant::now(),
+                asked_at: None,
+            }
+        });
+        outage.asked_at = None;
+    }
+
+    /// Connects again or sends a PING if that is due, or else handles the node's next operation.
+    async fn step(&mut self) -> anyhow::Result<Option<Event>> {
+        if let Some(Outage { asked_at: None, .. }) = self.outage {
+            return self.reconnect().await.map(|()| None);
+        }
         if let Some(message) = self.client.early.pop_front() {
             return event_of(message);
         }
         let now = Instant::now();
         let ping_at = self.renewed_at + self.ttl / 5;
         let wake_at = match self.pinged_at {
-            Some(_) => overdue_at,
+            _ if self.outage.is_some() => self.overdue_at(),
+            _ if self.client.can_resume && self.client.should_move() => {
+                return self.leave_node().await;
+            }
+            Some(_) => self.overdue_at(),
             None if now < ping_at => ping_at,
             None => {
                 self.pinged_at = Some(now);
                 return self.client.ping().await.map(|()| None);
             }
         };
+        self.client.send().await?;
         let received = timeout_at(wake_at, self.client.receive()).await;
         received.unwrap_or(Ok(None))?.map_or(Ok(None), event_of)
     }
 
-    /// Waits briefly for the node, so that the next command of a script finds the claim free. If that
-    /// fails, the end of the connection releases the claim.
-    pub(super) async fn release(self) {
+    async fn leave_node(&mut self) -> anyhow::Result<Option<Event>> {
+        if self.fence.is_some() {
+            self.client
+                .subscribe(&"$TIDINGS.moving".parse()?, None)
+                .await?;
+            self.client.flush().await?;
+        }
+        Err(temporary(anyhow!("the node is draining")))
+    }
+
+    /// Asks for the claim only once this lease has the connection, because dropping that would release the claim.
+    async fn reconnect(&mut self) -> anyhow::Result<()> {
+        let connecting = self
+            .failover
+            .connect_once(async |client| client.flush().await);
+        let (server, client, ()) = match connecting.await {
+            Err(error) if is_temporary(&error) => {
+                sleep(RECONNECT_PAUSE).await;
+                return Ok(());
+            }
+            connected => connected?,
+        };
+        (self.server, self.client) = (server, client);
+        let (Some(fence), Some(outage), true) =
+            (self.fence, &mut self.outage, self.client.can_resume)
+        else {
+            return Err(anyhow!("the node at {} is too old", self.server));
+        };
+        outage.asked_at = Some(Instant::now());
+        self.request
+            .subscribe(&mut self.client, &format!(",resume={fence}"))
+            .await
+    }
+
+    /// Waits briefly for the node, so that the next command of a script finds the claim free. If that fails, the
+    /// end of the connection releases the claim. Returns the fencing number if the claim may still wait for this agent.
+    pub(super) async fn release(&mut self) -> Option<u64> {
+        let resumed = async { while self.outage.is_some() && self.next().await.is_ok() {} };
+        let _ = timeout(GIVE_BACK_MAX, resumed).await;
         let released = async {
             self.client.unsubscribe_last(None).await?;
             self.client.flush().await
         };
-        let _ = timeout(Duration::from_secs(1), released).await;
+        let is_confirmed = matches!(timeout(Duration::from_secs(1), released).await, Ok(Ok(())));
+        self.fence
+            .filter(|_| self.outage.is_some() || !is_confirmed)
     }
 }
 
@@ -190,3 +342,8 @@ fn event_of(message: Message) -> anyhow::Result<Option<Event>> {
         _ => Ok(None),
     }
 }
+
+/// The TTL may be as short as a second.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+/// Long enough for a node to restart, or to notice the crash of a peer.
+const GIVE_BACK_MAX: Duration = Duration::from_secs(5);

@@ -109,6 +109,10 @@ impl Program {
     fn follow(&mut self, event: &Event, lease: &Lease<'_>) -> anyhow::Result<()> {
         match event {
             Event::Renewed => self.extend(lease),
+            Event::Resumed => {
+                self.0.replace_lock(lease.client.duplicate_socket()?)?;
+                self.extend(lease)
+            }
             _ => Ok(()),
         }
     }
@@ -124,8 +128,8 @@ fn kill_time(lease: &Lease<'_>) -> Instant {
     lease.safe_until() - lease.ttl / 10
 }
 
-/// A successor may not wait for the TTL once the connection has ended: a proxy may have closed both of
-/// its sides, or the only node may restart and forget the holder.
+/// A successor may have begun if the connection has ended and the claim cannot be resumed: a proxy may have closed
+/// both sides of the connection, or the only node may have restarted and forgotten the holder.
 const GRACE_WITHOUT_CONNECTION: Duration = Duration::from_millis(100);
 /// The successor starts 5 s after a forced release.
 const GRACE_WHEN_FORCED: Duration = Duration::from_millis(4_500);

@@ -49,6 +49,8 @@ pub(crate) struct Client {
     receipt: Option<ReceiptAnswer>,
     /// Whether the client has sent no credentials.
     pub(super) lacks_credentials: bool,
+    /// Whether the client has sent a resume key to a node that understands it.
+    pub(crate) can_resume: bool,
 }
 
 /// The part of INFO, the node's first message, that this client uses.
@@ -63,6 +65,9 @@ pub(super) struct Info {
     tidings_claims: bool,
     #[serde(default)]
     tidings_claim_waits: bool,
+    pub(super) tidings_resume: bool,
+    /// Whether the node asks its clients to move. It says so only once.
+    ldm: bool,
     pub(super) tidings_owner: Option<Owner>,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
@@ -142,6 +147,7 @@ impl Client {
             early: VecDeque::new(),
             receipt: None,
             lacks_credentials: false,
+            can_resume: false,
         };
         match client.read().await? {
             Operation::Info(json) => client.learn(&json)?,
@@ -213,7 +219,15 @@ impl Client {
 
     /// Ends the newest subscription, at once or when it has had `max` messages.
     pub(crate) async fn unsubscribe_last(&mut self, max: Option<u32>) -> anyhow::Result<()> {
-        let sid = self.subscriptions;
+        self.unsubscribe(self.subscriptions, max).await
+    }
+
+    /// Returns the id of the newest subscription.
+    pub(crate) fn last_sid(&self) -> u64 {
+        self.subscriptions
+    }
+
+    pub(crate) async fn unsubscribe(&mut self, sid: u64, max: Option<u32>) -> anyhow::Result<()> {
         self.write(match max {
             None => format!("UNSUB {sid}\r\n"),
             Some(max) => format!("UNSUB {sid} {max}\r\n"),
@@ -233,6 +247,11 @@ impl Client {
             "this server is not a Tidings node, or is too old for {feature}: upgrade it, or connect to another address"
         );
         Ok(())
+    }
+
+    /// Whether the node is about to leave, and names others to move to.
+    pub(crate) fn should_move(&self) -> bool {
+        self.info.ldm && !self.info.connect_urls.is_empty()
     }
 
     pub(crate) fn explains_claims(&self) -> bool {
@@ -423,7 +442,11 @@ impl Client {
     }
 
     fn learn(&mut self, json: &str) -> anyhow::Result<()> {
-        self.info = serde_json::from_str(json).context("cannot parse the server's INFO")?;
+        let info: Info = serde_json::from_str(json).context("cannot parse the server's INFO")?;
+        self.info = Info {
+            ldm: info.ldm || self.info.ldm,
+            ..info
+        };
         Ok(())
     }
 

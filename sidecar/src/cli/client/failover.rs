@@ -30,6 +30,12 @@ impl Failover {
         }
     }
 
+    /// Like [`new`](Self::new), for a command that resumes its work on each new connection.
+    pub(crate) fn resuming(mut args: ClientArgs, retry: RetryArgs) -> Self {
+        args.resume_key = (!retry.exit_with_node).then(new_resume_key);
+        Self::new(args, retry)
+    }
+
     /// Tries the nodes until `prepare` succeeds on a connection, or fails for good.
     pub(crate) async fn connect<T>(
         &mut self,
@@ -95,6 +101,10 @@ impl Failover {
         let what = format!("the connection to {server} is lost");
         self.retry.failed(error.context(what))
     }
+}
+
+pub(crate) fn new_resume_key() -> String {
+    format!("{:032x}", rand::random::<u128>())
 }
 
 /// The other nodes that the last node has named, for failover. One INFO line bounds their number.

@@ -46,6 +46,9 @@ pub(crate) struct ClientArgs {
     scope: Option<Scope>,
     #[command(flatten)]
     credentials: CredentialsArgs,
+    /// The secret of a command that resumes its work on its next connection.
+    #[arg(skip)]
+    pub(super) resume_key: Option<String>,
 }
 
 impl ClientArgs {
@@ -113,6 +116,10 @@ impl ClientArgs {
             "no_responders": true, "tidings_receipts": true,
             "lang": "tidings", "version": env!("CARGO_PKG_VERSION"), "name": self.agent,
         });
+        if let Some(key) = &self.resume_key {
+            options["tidings_resume_key"] = key.as_str().into();
+            client.can_resume = client.info.tidings_resume;
+        }
         if let Some(scope) = &self.scope {
             options["user"] = format!("scope={scope}").into();
         }
@@ -131,6 +138,7 @@ impl ClientArgs {
             server,
             agent: None,
             scope: None,
+            resume_key: None,
             credentials: CredentialsArgs::default(),
         }
     }

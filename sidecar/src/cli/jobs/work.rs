@@ -1,7 +1,9 @@
 //! Takes jobs, and prints each one or runs a program for it.
 
 mod attempts;
+mod program;
 
+use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -10,9 +12,10 @@ use bytes::Bytes;
 use clap::{Args, value_parser};
 use tidings::jobs::{RetryDelay, StopTimeout};
 use tidings::{Message, Pattern, Topic};
+use tidings_servers::address::Address;
 use tokio_util::sync::CancellationToken;
 
-use self::attempts::{Attempts, Report};
+use self::attempts::{Attempts, Report, release};
 use crate::cli::client::connection::{Client, is_denial};
 use crate::cli::client::failover::Failover;
 use crate::cli::client::nats::ClientArgs;
@@ -25,10 +28,10 @@ use crate::cli::{output, signals};
 /// Without --run, a job is finished with an empty result once it is printed. An agent can read its
 /// mail this way.
 ///
-/// The command waits for a node that does not answer. If it loses its connection, it kills its
-/// programs, because their jobs go to other workers, and connects again, there or at another node
-/// of the cluster. It also kills a program whose job is cancelled or has missed its deadline. The program
-/// of a serial job first gets SIGTERM, also when its node stops, and keeps its key until it has ended.
+/// The command waits for a node that does not answer. If it loses its connection, its programs go on,
+/// and it resumes their jobs there or at another node of the cluster. It kills a program if that fails within
+/// 20 s, or if the job is cancelled or has missed its deadline. The program of a serial job first gets
+/// SIGTERM, and keeps its key until it has ended.
 ///
 /// After SIGTERM or Ctrl-C the command takes no new jobs, finishes those that it has begun, and
 /// exits. A second signal kills the programs, and their attempts fail. If the command itself is
@@ -73,39 +76,45 @@ pub(crate) struct WorkArgs {
 struct Worker {
     /// The subject of its subscription.
     subject: Pattern,
+    /// The id of that subscription on the present connection, while the worker takes jobs.
+    sid: Option<u64>,
     command: Option<Arc<str>>,
     streams_output: bool,
-    retry_after: Option<RetryDelay>,
     stop_timeout: Option<StopTimeout>,
     as_json: bool,
-    /// How many more attempts it makes, if that is limited.
+    /// How many more attempts it begins, if that is limited.
     attempts_left: Option<u32>,
+    attempts: Attempts,
 }
 
 pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
     let subject = format!("$TIDINGS.job.work.{}.{}", args.parallel, args.pattern);
+    let mut failover = match args.run {
+        Some(_) => Failover::resuming(args.client, args.retry),
+        None => Failover::new(args.client, args.retry),
+    };
     let mut worker = Worker {
         subject: Pattern::parse(&subject)?,
+        sid: None,
         command: args.run.map(Into::into),
         streams_output: args.stream,
-        retry_after: args.retry_after,
         stop_timeout: args.stop_timeout,
         as_json: args.json,
         attempts_left: args.count,
+        attempts: Attempts::new(args.stream, args.retry_after),
     };
-    let mut failover = Failover::new(args.client, args.retry);
     signals::stop_gracefully(async |stop| {
-        while worker.attempts_left != Some(0) {
-            let connecting = failover.connect(async |client| worker.subscribe(client).await);
-            let Some(connected) = stop.run_until_cancelled(connecting).await else {
-                break;
+        while let Some((server, mut client)) = worker.connect(&mut failover, &stop).await? {
+            let served = async {
+                worker.subscribe(&mut client, &stop).await?;
+                output::write_stderr(format_args!("waiting for jobs at {server}"));
+                worker.serve(&mut client, &stop).await
             };
-            let (server, mut client, ()) = connected?;
-            output::write_stderr(format_args!("waiting for jobs at {server}"));
-            match worker.serve(&mut client, &stop).await {
+            match served.await {
                 Ok(()) => break,
                 Err(error) => failover.lose(&server, &client, error)?,
             }
+            worker.attempts.detach();
         }
         Ok(())
     })
@@ -113,8 +122,34 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
 }
 
 impl Worker {
-    async fn subscribe(&self, client: &mut Client) -> anyhow::Result<()> {
-        client.require("jobs")?;
+    /// Waits for a node. Returns none once the worker has nothing left to do there.
+    async fn connect(
+        &mut self,
+        failover: &mut Failover,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<Option<(Address, Client)>> {
+        let mut connecting = pin!(failover.connect(async |client| {
+            client.require("jobs")?;
+            client.flush().await
+        }));
+        while self.takes_jobs(stop) || self.attempts.are_busy() {
+            let is_running = !stop.is_cancelled();
+            tokio::select! {
+                connected = &mut connecting => return connected.map(|(server, client, ())| Some((server, client))),
+                () = stop.cancelled(), if is_running => {}
+                report = self.attempts.next() => drop(report?),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn subscribe(
+        &mut self,
+        client: &mut Client,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<()> {
+        self.attempts.payload_bytes_max = client.payload_bytes_max();
+        let resumptions = self.attempts.resumptions(client.can_resume);
         if self.command.is_some() {
             let stops = Pattern::parse("$TIDINGS.job.stops")?;
             client.subscribe(&stops, None).await?;
@@ -123,52 +158,69 @@ impl Worker {
             let subject = format!("$TIDINGS.job.stop_timeout.{}ms", time.get().as_millis());
             client.subscribe(&subject.parse()?, None).await?;
         }
-        client.subscribe(&self.subject, None).await?;
-        if self.attempts_left.is_some() {
-            client.unsubscribe_last(self.attempts_left).await?;
+        self.sid = None;
+        if self.takes_jobs(stop) {
+            client.subscribe(&self.subject, None).await?;
+            self.sid = Some(client.last_sid());
+            if self.attempts_left.is_some() {
+                client.unsubscribe_last(self.attempts_left).await?;
+            }
+        }
+        for subject in resumptions {
+            client.subscribe(&subject, None).await?;
         }
         client.flush().await
     }
 
-    /// Works until it has made all its attempts or is stopped. An error kills the programs.
+    fn takes_jobs(&self, stop: &CancellationToken) -> bool {
+        self.attempts_left != Some(0) && !stop.is_cancelled()
+    }
+
+    /// Works until it has made all its attempts or is stopped.
     async fn serve(&mut self, client: &mut Client, stop: &CancellationToken) -> anyhow::Result<()> {
-        let mut attempts = Attempts::new(
-            client.payload_bytes_max(),
-            self.streams_output,
-            self.retry_after,
-        );
-        let mut takes_jobs = true;
-        while self.attempts_left != Some(0) && (takes_jobs || !attempts.is_empty()) {
+        while self.sid.is_some() && self.attempts_left != Some(0) || !self.attempts.is_empty() {
             tokio::select! {
                 biased;
-                () = stop.cancelled(), if takes_jobs => {
-                    takes_jobs = false;
-                    unsubscribe(client, &mut attempts).await?;
-                }
-                message = client.next() => {
-                    let mut message = match message {
-                        // The job can still have its result, and readers learn that output is missing.
-                        Err(error) if self.streams_output && is_denial(&error) => {
-                            output::write_stderr(error);
-                            continue;
-                        }
-                        message => message?,
-                    };
-                    match (message.reply_to.clone(), &self.command) {
-                        (None, _) => attempts.stop(&message.payload),
-                        (Some(reply_to), Some(command)) => {
-                            attempts.start(Arc::clone(command), message, reply_to);
-                        }
-                        (Some(reply_to), None) => {
-                            message.reply_to = None;
-                            self.print(client, &message, reply_to).await?;
-                        }
-                    }
-                }
-                report = attempts.next() => self.send(client, report?).await?,
+                () = stop.cancelled(), if self.sid.is_some() => self.unsubscribe(client).await?,
+                message = client.next() => if let Some(message) = self.unless_denied(message)? {
+                    self.receive(client, message).await?;
+                },
+                report = self.attempts.next() => if let Some(report) = report? {
+                    self.send(client, report).await?;
+                },
             }
         }
         client.flush().await
+    }
+
+    /// Returns none if the node has denied a chunk. The job can still have its result, and readers learn that output is missing.
+    fn unless_denied<T>(&self, result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+        match result {
+            Err(error) if self.streams_output && is_denial(&error) => {
+                output::write_stderr(error);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    async fn receive(&mut self, client: &mut Client, message: Message) -> anyhow::Result<()> {
+        let job = self.attempts.receive(message)?;
+        let Some((reply_to, mut job)) = job.and_then(|job| Some((job.reply_to.clone()?, job)))
+        else {
+            return Ok(());
+        };
+        self.attempts_left = self.attempts_left.map(|left| left.saturating_sub(1));
+        match (&self.command, self.sid) {
+            // The job was under way when the worker stopped.
+            (_, None) => client.publish(&release(&reply_to)?).await?,
+            (Some(command), _) => self.attempts.start(Arc::clone(command), job, reply_to),
+            (None, _) => {
+                job.reply_to = None;
+                self.print(client, &job, reply_to).await?;
+            }
+        }
+        client.send().await.context("the outcome of a job is lost")
     }
 
     async fn print(
@@ -180,36 +232,32 @@ impl Worker {
         if let Err(error) = output::write_stdout(format_line(job, self.as_json)) {
             // Without its subscription, this worker cannot get the job again.
             client.unsubscribe_last(None).await?;
-            client.publish(&Report::release(&reply_to)?.message).await?;
+            client.publish(&release(&reply_to)?).await?;
             client.flush().await?;
             return Err(error);
         }
-        self.send(client, Report::done(reply_to, Bytes::new()))
-            .await
+        client.publish(&Message::new(reply_to, Bytes::new())).await
     }
 
     async fn send(&mut self, client: &mut Client, report: Report) -> anyhow::Result<()> {
         client.publish(&report.message).await?;
-        client
-            .send()
-            .await
-            .context("the outcome of a job is lost")?;
-        if let Some(left) = self.attempts_left.as_mut().filter(|_| report.ends_attempt) {
-            *left -= 1;
+        let Some(key) = report.ends else {
+            return client.send().await;
+        };
+        while self.unless_denied(client.flush().await)?.is_none() {}
+        self.attempts.confirm(key);
+        Ok(())
+    }
+
+    /// Stops new jobs, and gives back those that were under way.
+    async fn unsubscribe(&mut self, client: &mut Client) -> anyhow::Result<()> {
+        if let Some(sid) = self.sid.take() {
+            client.unsubscribe(sid, None).await?;
+        }
+        while self.unless_denied(client.flush().await)?.is_none() {}
+        while let Some(message) = client.early.pop_front() {
+            self.receive(client, message).await?;
         }
         Ok(())
     }
-}
-
-/// Stops new jobs, and gives back those that were under way.
-async fn unsubscribe(client: &mut Client, attempts: &mut Attempts) -> anyhow::Result<()> {
-    client.unsubscribe_last(None).await?;
-    client.flush().await?;
-    while let Some(message) = client.early.pop_front() {
-        match &message.reply_to {
-            Some(reply_to) => client.publish(&Report::release(reply_to)?.message).await?,
-            None => attempts.stop(&message.payload),
-        }
-    }
-    client.send().await
 }

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::starter::{self, Starter};
+use super::work::Work;
 use crate::cli::client::mcp::{AgentEvents, McpClient, McpNodeArgs, McpRequest};
 use crate::cli::client::retry::{Retry, is_temporary, temporary};
 use crate::cli::local::start::Outcome;
@@ -29,6 +30,7 @@ pub(super) struct Agent {
     is_needed: Notify,
     /// The arguments of `subscribe` for each pattern. The node's limit on subscriptions bounds them.
     subscriptions: RefCell<BTreeMap<Pattern, Value>>,
+    work: RefCell<Work>,
     /// Lets one `receive` run at a time, because two with one cursor would get the same messages.
     receive_turn: Semaphore,
 }
@@ -47,6 +49,7 @@ impl Agent {
             link: watch::Sender::new(Err("the node has not answered yet".into())),
             is_needed: Notify::new(),
             subscriptions: RefCell::default(),
+            work: RefCell::new(Work::new()),
             receive_turn: Semaphore::new(1),
         }
     }
@@ -66,6 +69,7 @@ impl Agent {
         };
         let mut retry = Retry::default();
         loop {
+            request.work = Some(self.work.borrow().attached.clone());
             let attached = async {
                 let mut events = self.attach(node, local.as_ref(), &request).await?;
                 request.agent.resumed = true;
@@ -157,6 +161,15 @@ impl Agent {
                     }
                     if is_success(&response) {
                         self.record_subscriptions(message);
+                        let (arguments, result) = (
+                            &message["params"]["arguments"],
+                            &response["result"]["structuredContent"],
+                        );
+                        self.work.borrow_mut().record(
+                            tool_of(message).unwrap_or_default(),
+                            arguments,
+                            result,
+                        );
                     }
                     link.add_warning(&mut response);
                     return Ok(response);

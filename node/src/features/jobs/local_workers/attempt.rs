@@ -11,6 +11,8 @@ use tokio::time::Instant;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::StopReason;
 use crate::features::jobs::protocol::{Outcome, Report, WorkerNumber};
+use crate::features::jobs::record::Spec;
+use crate::features::resume_key::Mark;
 
 /// This node's number for an attempt.
 pub(crate) type Ticket = u64;
@@ -19,7 +21,8 @@ pub(crate) type Ticket = u64;
 pub(super) struct Attempt {
     pub(super) id: JobId,
     pub(super) topic: Topic,
-    pub(super) worker: WorkerNumber,
+    /// The worker whose slot it takes. A resumed attempt may have none.
+    pub(super) worker: Option<WorkerNumber>,
     pub(super) session: u64,
     /// The schedulers that wait for the outcome, each with its number for this attempt. There are
     /// several only after a takeover.
@@ -36,9 +39,57 @@ pub(super) struct Attempt {
     pub(super) stop_timeout: Duration,
     /// When it was stopped, and its outcome, until that is reported.
     pub(super) stopping: Option<(Instant, Outcome)>,
+    /// Set if the job's record has this mark, so that the agent can resume the attempt.
+    pub(super) mark: Option<Mark>,
+    /// When to report again that it was resumed here. None once its owner knows that.
+    pub(super) announce_at: Option<Instant>,
 }
 
 impl Attempt {
+    pub(super) fn new(
+        id: JobId,
+        spec: &Spec,
+        session: u64,
+        scheduler: (NodeId, u32),
+        now: Instant,
+    ) -> Self {
+        Self {
+            id,
+            topic: spec.topic.clone(),
+            worker: None,
+            session,
+            schedulers: vec![scheduler],
+            stop: Arc::default(),
+            deadline: spec.deadline_ms().map(Duration::from_millis),
+            last_sign: now,
+            progress: None,
+            has_unsent_progress: false,
+            is_withheld: false,
+            is_taken: false,
+            is_serial: spec.line().is_some(),
+            stop_timeout: STOP_TIMEOUT,
+            stopping: None,
+            mark: None,
+            announce_at: None,
+        }
+    }
+
+    pub(super) fn number(&self) -> u32 {
+        self.schedulers.last().map_or(1, |(_, number)| *number)
+    }
+
+    /// Whether it goes on if its session is suspended, or this node ends.
+    pub(super) fn is_resumable(&self) -> bool {
+        self.mark.is_some() && self.is_taken && !self.stop.initialized()
+    }
+
+    /// Returns the report that it was resumed, if that is due. It goes to all schedulers, because the job may change its owner.
+    pub(super) fn announce(&mut self, now: Instant) -> Option<(Option<NodeId>, Report)> {
+        let mark = self.mark.filter(|_| self.is_resumable())?;
+        *self.announce_at.as_mut().filter(|at| **at <= now)? = now + ANNOUNCE_AGAIN;
+        Some((None, Report::Resumed(self.id, self.number(), mark)))
+    }
+
     pub(super) fn is_late(&self, now: Instant) -> bool {
         !self.is_withheld
             && self
@@ -58,7 +109,10 @@ impl Attempt {
         &self,
         wanted: impl Fn(&NodeId) -> bool,
     ) -> impl Iterator<Item = (Option<NodeId>, Report)> {
-        let schedulers = self.schedulers.iter().filter(move |(node, _)| wanted(node));
+        let schedulers = self.schedulers.iter().filter(move |(node, _)| {
+            // An owner that has not heard of the resumption would take this for a second attempt, and stop it.
+            wanted(node) && self.announce_at.is_none()
+        });
         schedulers.map(|(node, number)| {
             let report = Report::Running(self.id, *number, self.progress.clone());
             (Some(node.clone()), report)
@@ -66,5 +120,6 @@ impl Attempt {
     }
 }
 
+const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
 /// The default stop timeout. With an SDK's grace period, it fits into the 30 s that Kubernetes allows after SIGTERM.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(20);

@@ -97,7 +97,7 @@ impl Outcomes {
     }
 
     /// Returns the outcome of an attempt. A result counts whichever attempt it is from.
-    fn of(&self, id: JobId, attempt: u32) -> Option<Outcome> {
+    pub(super) fn of(&self, id: JobId, attempt: u32) -> Option<Outcome> {
         let retained = self.by_job.get(&id)?;
         let is_of_attempt = retained
             .schedulers

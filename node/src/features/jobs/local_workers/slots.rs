@@ -70,6 +70,11 @@ impl Worker {
             && self.grant.as_ref().is_none_or(is_allowed)
     }
 
+    /// Takes a slot for a resumed attempt, even if none is free.
+    pub(super) fn take_slot(&mut self) {
+        self.busy += 1;
+    }
+
     pub(super) fn accept(&mut self, ticket: Ticket, message: Message, is_alone: bool) {
         self.busy += 1;
         self.alone = is_alone.then_some(ticket);

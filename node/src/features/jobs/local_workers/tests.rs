@@ -21,6 +21,7 @@ impl LocalWorkers {
             pattern: "a".parse().unwrap(),
             slots: 8,
             agent: None,
+            mark: None,
         };
         self.add(profile, session, None).unwrap().0
     }

@@ -7,6 +7,7 @@ mod stops;
 mod turns;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_identity::NodeId;
@@ -21,12 +22,13 @@ use super::serial::Serial;
 use super::step::{BATCH_MAX, Phase};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobState, StopReason};
-use crate::features::jobs::protocol::{Offer, Order, Outcome, Report, WorkerNumber};
+use crate::features::jobs::protocol::{Offer, Order, Outcome, Report, WorkerNumber, WorkerProfile};
 use crate::features::jobs::record::{Content, Record, Spec, WAITS_FOR};
 use crate::features::jobs::status::WorkerName;
 use crate::features::jobs::store::error::{Result, StoreError};
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::{Queue, Timer};
+use crate::features::resume_key::Mark;
 
 #[derive(Default)]
 pub(super) struct Dispatch {
@@ -73,29 +75,47 @@ impl Dispatch {
         self.matcher.remove_node(node);
         self.serial.disconnect(node);
         let is_gone = |other: &NodeId| has_left && other == node;
-        self.stops.give_up(&mut self.serial, is_gone);
-        self.give_up(ledger, self.attempts.on(is_gone))
+        self.stops
+            .advance(&mut self.serial, is_gone, ledger.moment.now);
+        for (node, id, number) in self.attempts.on(is_gone) {
+            self.lose(ledger, (&node, id, number), Duration::ZERO)?;
+        }
+        Ok(())
     }
 
-    /// Gives the jobs of nodes that are gone to other workers.
+    /// Gives the jobs of nodes that are gone, and of agents that have not come back, to other workers.
     pub(super) fn advance(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         let now = ledger.moment.now;
         self.matcher.review_permissions(now);
         self.attempts.settle_passed_on(ledger)?;
         let is_gone = |node: &NodeId| ledger.peers.is_gone(node, now);
         self.attempts.postpone_claims(is_gone);
-        self.stops.give_up(&mut self.serial, is_gone);
-        let lost = self.attempts.on(is_gone);
-        self.give_up(ledger, lost)
+        self.stops.advance(&mut self.serial, is_gone, now);
+        for (node, id, number) in self.attempts.on(is_gone) {
+            self.lose(ledger, (&node, id, number), ledger.peers.hold)?;
+        }
+        while let Some((node, id, number)) = self.attempts.next_overdue(now) {
+            self.end_attempt(ledger, &node, id, number, &Outcome::Lost)?;
+        }
+        Ok(())
     }
 
-    fn give_up(
+    /// Handles an attempt that its node has not had for some time. It ends, unless its agent can resume it.
+    fn lose(
         &mut self,
         ledger: &mut Ledger<'_>,
-        attempts: Vec<(NodeId, JobId, u32)>,
+        (node, id, number): (&NodeId, JobId, u32),
+        lost_for: Duration,
     ) -> Result<()> {
-        for (node, id, number) in attempts {
-            self.end_attempt(ledger, &node, id, number, &Outcome::Lost)?;
+        if self.attempts.number(node, id) != Some(number) {
+            return Ok(());
+        }
+        let Some(wait) = ledger.tables.indexed_row(id)?.record.resume_wait() else {
+            return self.end_attempt(ledger, node, id, number, &Outcome::Lost);
+        };
+        let until = ledger.moment.now + wait.saturating_sub(lost_for).max(ANNOUNCEMENT_WAIT);
+        if let Some(worker) = self.attempts.suspend(node, id, until) {
+            self.matcher.free_slot(node, worker);
         }
         Ok(())
     }
@@ -186,6 +206,7 @@ impl Dispatch {
             node,
             worker,
             agent,
+            mark,
             is_invited,
         } = found;
         let old = ledger.tables.indexed_row(id)?;
@@ -221,6 +242,7 @@ impl Dispatch {
             spec: new.record.spec.clone(),
             task,
         });
+        new.record.set_mark(mark);
         match retries::runs_alone(&old.record) {
             true => ledger.send(&node, Order::OfferAlone(offer)),
             false => ledger.send(&node, Order::Offer(offer)),
@@ -237,6 +259,11 @@ impl Dispatch {
         self.attempts.end_claim(node, &report);
         match report {
             Report::Joined(worker, profile) => self.matcher.add_worker(node, worker, profile),
+            Report::JoinedWithMark(worker, profile, mark) => {
+                let mark = Some(mark);
+                self.matcher
+                    .add_worker(node, worker, WorkerProfile { mark, ..profile });
+            }
             Report::Left(worker) => {
                 self.matcher.remove_worker(node, worker);
                 self.attempts.claim_worker(ledger, node, worker);
@@ -246,8 +273,13 @@ impl Dispatch {
                 if !self.attempts.confirm(node, id, progress.as_deref())
                     && !self.stops.has(node, id, number)
                 {
-                    self.adopt(ledger, node, id, number)?;
+                    self.adopt(ledger, (node, id, number), None)?;
                 }
+            }
+            Report::Resumed(id, number, mark) => self.resume(ledger, (node, id, number), mark)?,
+            Report::Ended(id, number, Outcome::Lost) => {
+                self.stops.lose((node, id, number), None, ledger.moment.now);
+                self.lose(ledger, (node, id, number), Duration::ZERO)?;
             }
             Report::Ended(id, number, outcome) => {
                 self.stops.end(&mut self.serial, node, id, number);
@@ -268,13 +300,42 @@ impl Dispatch {
         Ok(())
     }
 
+    /// Follows an attempt to the node on which its agent has resumed it.
+    fn resume(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        (node, id, number): (&NodeId, JobId, u32),
+        mark: Mark,
+    ) -> Result<()> {
+        let is_awaited = |row: &Row| row.is_owned && row.record.is_resumable_by(number, mark);
+        let Some(old) = ledger.tables.row(id)?.filter(is_awaited) else {
+            return self.adopt(ledger, (node, id, number), Some(mark));
+        };
+        let mut new = old.clone();
+        let worker = new
+            .record
+            .status
+            .worker
+            .as_mut()
+            .ok_or(StoreError::Damaged)?;
+        let former = std::mem::replace(&mut worker.node, node.clone());
+        if former == *node {
+            self.attempts.confirm(node, id, None);
+            self.attempts.claim(ledger, former, id, number);
+            return Ok(());
+        }
+        // That node may not have noticed yet that the agent has gone.
+        ledger.send(&former, Order::Stop(id, StopReason::Superseded));
+        self.take_attempt(&former, id);
+        ledger.decide(Some(old), new)
+    }
+
     /// Handles the report that an attempt is running, which this node has given up.
     fn adopt(
         &mut self,
         ledger: &mut Ledger<'_>,
-        node: &NodeId,
-        id: JobId,
-        number: u32,
+        (node, id, number): (&NodeId, JobId, u32),
+        mark: Option<Mark>,
     ) -> Result<()> {
         let Some(old) = ledger.tables.row(id)? else {
             if ledger.deletion(id)?.is_some() {
@@ -284,7 +345,8 @@ impl Dispatch {
         };
         let state = old.record.status.state;
         if old.is_owned && state == JobState::Waiting {
-            let new = after_report(ledger, &old, JobState::Running, node, number);
+            let mut new = after_report(ledger, &old, JobState::Running, node, number);
+            new.record.set_mark(mark);
             return ledger.decide(Some(old), new);
         }
         if old.is_owned || state.has_ended() {
@@ -384,6 +446,10 @@ impl Dispatch {
                 let attempt = (node, old.status.attempt);
                 self.stops
                     .begin(ledger, &mut self.serial, attempt, old, stop_reason(new));
+                if let until @ Some(_) = self.attempts.suspended_until(node, old.id) {
+                    self.stops
+                        .lose((node, old.id, attempt.1), until, ledger.moment.now);
+                }
             }
         }
         self.take_attempt(node, old.id);
@@ -461,5 +527,7 @@ fn stop_reason(row: Option<&Row>) -> StopReason {
     }
 }
 
+/// A new owner waits at least this long for the report that an attempt was resumed, which comes once a second.
+const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(3);
 /// A step offers no further job once it has offered this many bytes.
 const OFFERED_BYTES_MAX: usize = 4 << 20;

@@ -90,6 +90,7 @@ fn worker(slots: usize) -> WorkerProfile {
         pattern: ">".parse().unwrap(),
         slots,
         agent: None,
+        mark: None,
     }
 }
 

@@ -55,7 +55,7 @@ impl Client {
         while let Some(event) = self.claims.next().now_or_never() {
             self.write_claim_event(event);
         }
-        Some(elapsed)
+        Some(elapsed).filter(|_| !self.is_suspended())
     }
 
     /// Keeps the claims while the node works through a long input, behind which a PING may wait.
@@ -95,6 +95,9 @@ impl Client {
     }
 
     fn report_claim(&mut self, sid: Box<str>, tag: u64) {
+        if self.is_suspended() {
+            return;
+        }
         let Some(Entry {
             claim,
             is_explained,
@@ -164,9 +167,10 @@ fn parse(request: &str, queue: Option<&str>) -> anyhow::Result<(Topic, ClaimOpti
                     .context("min_nodes")?
             }
             Some(("wait", value)) => options.waits = value.parse().context("wait")?,
+            Some(("resume", value)) => options.resumes = Some(value.parse().context("resume")?),
             Some(("explain", value)) => is_explained = value.parse().context("explain")?,
             _ => bail!(
-                "{setting:?} is not a setting of a claim; use ttl=, min_nodes=, wait= or explain="
+                "{setting:?} is not a setting of a claim; use ttl=, min_nodes=, wait=, resume= or explain="
             ),
         }
     }

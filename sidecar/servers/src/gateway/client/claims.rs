@@ -152,6 +152,10 @@ impl ClientClaims {
         (entry.options.tag == tag).then_some(entry)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     pub(super) fn has(&self, sid: &str) -> bool {
         self.0
             .as_ref()

@@ -10,7 +10,9 @@ use tidings::{Headers, Pattern};
 
 use super::jobs::answer::{Answer, Recipient, invalid};
 use super::jobs::submissions::Submission;
-use super::jobs::workers::{ATTEMPT_PREFIX, Notice, STOP_TIMEOUT_PREFIX, STOPS, WORK_PREFIX};
+use super::jobs::workers::{
+    ATTEMPT_PREFIX, Notice, RESUME_PREFIX, STOP_TIMEOUT_PREFIX, STOPS, WORK_PREFIX,
+};
 use super::jobs::{JOB_PREFIX, JobEvents};
 use super::{Client, is_dry_run, reply_to};
 use crate::common::job_times::JobTimes;
@@ -89,7 +91,7 @@ impl Client {
         Ok(0)
     }
 
-    /// Starts a worker or the notices of stopped jobs, or sets the stop timeout. Returns `None` for any other subject.
+    /// Starts a worker or the notices of stopped jobs, resumes an attempt, or sets the stop timeout. Returns `None` for any other subject.
     pub(super) fn subscribe_to_jobs(
         &mut self,
         subject: &str,
@@ -106,6 +108,12 @@ impl Client {
             return Some(
                 set.map_err(|error| ClientError::subscribe(subject, queue, format!("{error}"))),
             );
+        }
+        if subject.starts_with(RESUME_PREFIX) {
+            let workers = &mut self.jobs.parts(&self.session).workers;
+            let problem = "the subject of a resumption ends in <id>.<attempt>.<topic>";
+            let resumed = workers.resume(&self.session, subject, sid);
+            return Some(resumed.ok_or_else(|| ClientError::subscribe(subject, queue, problem)));
         }
         let work = subject.strip_prefix(WORK_PREFIX)?;
         Some(self.start_worker(subject, work, queue, sid))

@@ -79,7 +79,9 @@ impl ClientJobs {
 
     /// Whether the client's next operation has to wait, because too many of its requests are open.
     pub(super) fn holds_client(&self) -> bool {
-        let is_full = |parts: &Parts| parts.submissions.is_full() || parts.queries.is_full();
+        let is_full = |parts: &Parts| {
+            parts.submissions.is_full() || parts.queries.is_full() || parts.workers.is_full()
+        };
         self.0.as_deref().is_some_and(is_full)
     }
 

@@ -8,7 +8,7 @@ use tidings::errors::{SubscribeError, TopicError};
 use tidings::{Pattern, QueueGroup, SubscribeOptions};
 
 use super::claims::CLAIM_PREFIX;
-use super::{Client, GAPS, REFUSALS, SENDERS};
+use super::{Client, GAPS, MOVING, REFUSALS, SENDERS};
 use crate::gateway::clients::connection_record::Subscription;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Op;
@@ -31,6 +31,10 @@ impl Client {
         }
         if subject == REFUSALS {
             self.refusals = Some(sid.into());
+            return Ok(());
+        }
+        if subject == MOVING {
+            self.is_moving = true;
             return Ok(());
         }
         if subject == GAPS {

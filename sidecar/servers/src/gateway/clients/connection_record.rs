@@ -66,6 +66,8 @@ pub(crate) struct ConnectionRecord {
     is_to_end: AtomicBool,
     /// Whether the client has jobs that it has not answered, or unfinished streams.
     is_busy: AtomicBool,
+    /// Whether the client has claims that it can resume on another connection.
+    resumes_claims: AtomicBool,
     /// At most one for each HTTP request that is under way.
     inquiries: Mutex<Vec<Inquiry>>,
 }
@@ -145,6 +147,7 @@ impl ConnectionRecord {
             waker: AtomicWaker::new(),
             is_to_end: AtomicBool::new(false),
             is_busy: AtomicBool::new(false),
+            resumes_claims: AtomicBool::new(false),
             inquiries: Mutex::default(),
         }
     }
@@ -177,6 +180,14 @@ impl ConnectionRecord {
 
     pub(crate) fn is_busy(&self) -> bool {
         self.is_busy.load(Relaxed)
+    }
+
+    pub(crate) fn set_resumes_claims(&self, resumes_claims: bool) {
+        self.resumes_claims.store(resumes_claims, Relaxed);
+    }
+
+    pub(crate) fn resumes_claims(&self) -> bool {
+        self.resumes_claims.load(Relaxed)
     }
 
     pub(crate) fn touch(&self, now: Instant) {

@@ -51,10 +51,12 @@ impl Clients {
         &self.inner.shared_calls
     }
 
-    async fn send_away(&self) {
-        let (node, config) = (&self.inner.node, &self.inner.config);
+    /// Accepts no new clients, and asks the present ones to move to other nodes.
+    pub(crate) fn ask_to_move(&self) {
         self.inner.closing.cancel();
-        node.announce_listeners(self.inner.listeners.draining());
+        self.inner
+            .node
+            .announce_listeners(self.inner.listeners.draining());
         let addrs = self.inner.listeners.addrs();
         self.announce(|announcement| {
             announcement.is_draining = true;
@@ -62,6 +64,11 @@ impl Clients {
                 .connect_urls
                 .retain(|addr| !addrs.contains(addr));
         });
+    }
+
+    async fn send_away(&self) {
+        let (node, config) = (&self.inner.node, &self.inner.config);
+        self.ask_to_move();
         let grace = config.lame_duck_grace.get();
         let duration = config.lame_duck_duration.get();
         info!(
@@ -89,10 +96,19 @@ impl Clients {
 
     /// Tells all connections to end within `duration`.
     async fn end_all(&self, duration: Duration) {
-        let (busy, idle) = self.open().into_iter().partition(|record| record.is_busy());
+        let (holders, others): (Vec<_>, Vec<_>) = self
+            .open()
+            .into_iter()
+            .partition(|record| record.resumes_claims());
+        let (busy, idle) = others.into_iter().partition(|record| record.is_busy());
         let deadline = Instant::now() + duration;
         let others = async { end_when_idle(end_gradually(idle, duration).await, deadline).await };
         tokio::join!(others, end_when_idle(busy, deadline));
+        // A holder that has not moved may have no other node, so it must not be without this one for longer than necessary.
+        while holders.iter().any(|record| record.is_busy()) && Instant::now() < deadline {
+            sleep(IDLE_CHECK).await;
+        }
+        holders.iter().for_each(|record| record.end());
     }
 }
 

@@ -43,6 +43,8 @@ pub(crate) enum ClientError {
     InvalidScope(String, ScopeError),
     #[error("Invalid Scope: a connection keeps that of its first CONNECT")]
     ScopeIsKept,
+    #[error("Invalid Resume Key: it needs at least 16 characters")]
+    ShortResumeKey,
     #[error("maximum connections exceeded")]
     TooManyConnections,
     #[error("Stale Connection")]

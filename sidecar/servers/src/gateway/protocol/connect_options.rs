@@ -1,6 +1,6 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use tidings::Scope;
+use tidings::{ResumeKey, Scope};
 
 use super::client_error::ClientError;
 use crate::auth::ClientCredentials;
@@ -48,6 +48,8 @@ pub(crate) struct ShownCredentials {
     sig: String,
     /// A JWT of the NATS server's accounts. Not supported.
     jwt: Value,
+    /// The secret with which the client resumes its work on a later connection.
+    tidings_resume_key: Option<String>,
 }
 
 impl Default for ConnectOptions {
@@ -122,6 +124,13 @@ impl ShownCredentials {
             has_jwt.then_some(ClientCredentials::Unknown),
         ];
         claims.into_iter().flatten()
+    }
+
+    pub(crate) fn resume_key(&self) -> Result<Option<ResumeKey>, ClientError> {
+        let secret = self.tidings_resume_key.as_deref();
+        secret
+            .map(|secret| ResumeKey::new(secret).ok_or(ClientError::ShortResumeKey))
+            .transpose()
     }
 
     /// The scope that the client asks for, if any.

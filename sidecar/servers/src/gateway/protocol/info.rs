@@ -42,6 +42,8 @@ pub(crate) struct Info<'a> {
     tidings_claims: bool,
     /// The node says why a claim waits. An older one would refuse a claim that asks for that.
     tidings_claim_waits: bool,
+    /// The node lets clients resume their jobs and claims. An older one would ignore the key.
+    tidings_resume: bool,
     /// The address of the HTTP listener, so that one address selects a node for all commands.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tidings_http: Option<SocketAddr>,
@@ -129,6 +131,7 @@ impl<'a> Info<'a> {
             tidings_sub_metadata: true,
             tidings_claims: true,
             tidings_claim_waits: true,
+            tidings_resume: true,
             tidings_http: None,
             tidings_owner: None,
             proto: 1,

@@ -1,4 +1,3 @@
-use std::future::ready;
 use std::sync::Arc;
 
 use axum::Extension;
@@ -11,8 +10,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::stream::{once, unfold};
+use futures::stream::unfold;
 use serde_json::{Map, Value, json};
+use tidings::ResumeKey;
 use tidings::errors::SubscribeError;
 use tokio::time::timeout;
 
@@ -168,6 +168,15 @@ async fn attach(
             "an agent may be woken for at most {JOB_TOPICS_MAX} topics of jobs and {IDENTITIES_MAX} identities"
         )));
     }
+    if request
+        .work
+        .as_ref()
+        .is_some_and(|work| ResumeKey::new(&work.key).is_none())
+    {
+        return Err(Error::bad_request(
+            "the key of `work` needs at least 16 characters",
+        ));
+    }
     if state.node.leaving().is_cancelled() {
         return Err(Error::unavailable("this node is leaving the cluster"));
     }
@@ -185,7 +194,6 @@ async fn attach(
             }
             error => Error::unavailable(error),
         })?;
-    let first = event(&agent.first_event());
     let notices = unfold(agent, async |mut agent| {
         Some((agent.next_event().await?, agent))
     });
@@ -197,7 +205,7 @@ async fn attach(
         };
         Some((next, notices))
     });
-    Ok(events::response(once(ready(first)).chain(notices), place))
+    Ok(events::response(notices, place))
 }
 
 fn event(event: &AttachEvent) -> Event {

@@ -67,6 +67,9 @@ pub(crate) struct ClaimOutcome {
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ReleaseResult {
+    /// The topic of the claim.
+    #[serde(default)]
+    pub(crate) topic: String,
     /// Whether you held the claim until this call.
     pub(crate) was_held: bool,
 }

@@ -20,7 +20,7 @@ use super::hand_over::HandOver;
 use super::held_claims::HeldClaims;
 use super::reader::{Reader, Wanted};
 use super::taken_jobs::{Pickup, TakenJobs};
-use crate::api::ClaimNotice;
+use crate::api::{AttachedWork, ClaimNotice};
 use crate::mcp::format::arguments::{Encoding, PublishArguments};
 use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::{Report, ReportJobArguments};
@@ -243,9 +243,24 @@ impl AgentInbox {
         }
     }
 
+    /// Takes up the jobs and claims of the agent's last inbox. The agent is told of those that it has lost.
+    pub(crate) async fn resume(self: &Arc<Self>, node: &Node, work: AttachedWork) {
+        let until = Instant::now() + RESUME_MAX;
+        let on_new = |claim: &claims::Claim| self.watch_claim(node, claim);
+        let (_, lost) = tokio::join!(
+            self.jobs.resume(&self.session, work.jobs, until),
+            self.claims
+                .resume(&self.session, work.claims, until, on_new)
+        );
+        for (topic, reason) in lost {
+            self.report_loss(&topic, &reason);
+        }
+    }
+
     pub(crate) fn release_topic(&self, topic: &Topic) -> ReleaseResult {
         self.touch();
         ReleaseResult {
+            topic: topic.to_string(),
             was_held: self.claims.release(topic),
         }
     }
@@ -337,3 +352,5 @@ pub(crate) async fn wait_for_room(
 
 /// How long `claim` waits until all nodes know the holder's subscription.
 const BARRIER_MAX: Duration = Duration::from_secs(2);
+/// The agent's calls wait for so long. It is longer than a node that has just started searches for its peers.
+const RESUME_MAX: Duration = Duration::from_secs(10);

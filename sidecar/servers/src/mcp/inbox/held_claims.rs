@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use tidings::claims::{Claim, ClaimError, ClaimOptions};
-use tidings::{Session, Topic};
+use tidings::{ResumeKey, Session, Topic};
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
 
 /// The session bounds the number of claims. A lost claim stays until the agent releases it or claims
 /// it again, so that its successor waits for that or for the TTL.
@@ -46,15 +47,51 @@ impl HeldClaims {
             return Ok(claim.fence());
         }
         self.release(topic);
-        let mut options = ClaimOptions::default();
-        options.waits = false;
-        let claim = session.claim_with(topic, options).await?;
+        let claim = session.claim_with(topic, options(session)).await?;
+        self.keep(claim, on_new)
+    }
+
+    /// Resumes the claims with these fencing numbers, and returns those that are lost.
+    pub(super) async fn resume(
+        &self,
+        session: &Session,
+        fences: BTreeMap<Topic, u64>,
+        until: Instant,
+        on_new: impl Fn(&Claim),
+    ) -> Vec<(Topic, ClaimError)> {
+        let entered = Vec::from_iter(fences.into_iter().map(|(topic, fence)| {
+            let mut options = options(session);
+            options.resumes = Some(fence);
+            (session.stand_by(&topic, options), topic)
+        }));
+        let mut lost = Vec::new();
+        for (claim, topic) in entered {
+            let resumed = async {
+                let mut claim = claim?;
+                timeout_at(until, claim.held())
+                    .await
+                    .unwrap_or(Err(ClaimError::Expired))?;
+                self.keep(claim, &on_new)
+            };
+            if let Err(reason) = resumed.await {
+                self.state.lock().untold.get_or_insert((topic.clone(), 0)).1 += 1;
+                lost.push((topic, reason));
+            }
+        }
+        lost
+    }
+
+    fn keep(&self, claim: Claim, on_new: impl FnOnce(&Claim)) -> Result<u64, ClaimError> {
         let mut state = self.state.lock();
         if self.turn.is_closed() {
             return Err(ClaimError::Ended);
         }
         on_new(&claim);
-        Ok(state.by_topic.entry(topic.clone()).or_insert(claim).fence())
+        Ok(state
+            .by_topic
+            .entry(claim.topic().clone())
+            .or_insert(claim)
+            .fence())
     }
 
     /// Returns whether the agent held the claim.
@@ -91,4 +128,14 @@ impl HeldClaims {
             topic.as_str()
         ))
     }
+}
+
+fn options(session: &Session) -> ClaimOptions {
+    let mut options = ClaimOptions::default();
+    options.waits = false;
+    // The TTL is the time that the agent has to resume the claim.
+    if session.is_resumable() {
+        options.ttl = ResumeKey::OUTAGE_MAX.try_into().expect("it is a valid TTL");
+    }
+    options
 }

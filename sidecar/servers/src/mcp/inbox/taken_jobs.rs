@@ -5,18 +5,19 @@
 //! while its agent asks for a job, and a job whose caller has gone between the steps can go back.
 //! Every step can be repeated, because any answer may get lost.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidings::errors::RecvError;
 use tidings::jobs::{Job, JobError, JobId, StopReason};
-use tidings::{Pattern, Session};
+use tidings::{Pattern, Session, Topic};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::mcp::format::job_arguments::Report;
@@ -135,6 +136,39 @@ impl TakenJobs {
             arrived: Instant::now(),
             is_picked_up: false,
         });
+    }
+
+    /// Resumes these attempts. The agent hears of the lost ones as of any other stopped job.
+    pub(super) async fn resume(
+        &self,
+        session: &Session,
+        attempts: BTreeMap<JobId, (Topic, u32)>,
+        until: Instant,
+    ) {
+        let attempts = attempts.into_iter().take(RESUMED_MAX);
+        let resuming = attempts.map(async |(id, (topic, attempt))| {
+            (
+                id,
+                timeout_at(until, session.resume_job(&topic, id, attempt)).await,
+            )
+        });
+        for (id, resumed) in join_all(resuming).await {
+            let mut state = self.state.lock();
+            let reason = match resumed {
+                Ok(Ok(job)) => {
+                    state.held.push(HeldJob {
+                        job,
+                        arrived: Instant::now(),
+                        is_picked_up: true,
+                    });
+                    continue;
+                }
+                Ok(Err(JobError::Stopped(reason))) => reason,
+                _ => StopReason::Ended,
+            };
+            state.remember(id, Departure::Stopped(reason));
+            state.untold.push((id, reason));
+        }
     }
 
     /// Returns the oldest unanswered job that matches the pattern.
@@ -265,3 +299,5 @@ pub(crate) const PICKUP_WAIT: Duration = Duration::from_secs(5);
 /// The shortest wait. A new worker needs round trips to a job's owner before it gets the job.
 pub(crate) const WAIT_MIN: Duration = Duration::from_millis(500);
 const JOBS_MAX: usize = 16;
+/// An agent may also name jobs that were taken from it.
+const RESUMED_MAX: usize = 4 * JOBS_MAX;

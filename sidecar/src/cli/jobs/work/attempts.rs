@@ -1,61 +1,80 @@
-//! The programs that run for the jobs of one connection.
+//! The attempts of a worker, from the start of their programs until a node has their answers. They outlast connections.
 
-use std::collections::HashMap;
-use std::io::{self, Write};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
 use tidings::jobs::{RetryDelay, StopReason, StopTimeout};
-use tidings::{Headers, Message, Topic};
+use tidings::{Headers, Message, Pattern, ResumeKey, Topic};
+use tidings_servers::api::ErrorAnswer;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::messages::program::{self, Exit};
+use super::program::{Outcome, run, take_chunk};
+use crate::cli::messages::program;
 use crate::cli::output;
 
-/// The running programs, as many as the worker has slots. Dropping this kills them.
+/// The attempts, as many as the worker has slots. Dropping this kills their programs.
 pub(super) struct Attempts {
-    /// By reply subject.
-    running: HashMap<Topic, Attempt>,
-    /// Each gives its reply subject and its result; no result if it was stopped.
-    programs: JoinSet<(Topic, Option<Outcome>)>,
+    by_key: BTreeMap<Key, Attempt>,
+    last_key: Key,
+    programs: JoinSet<()>,
     /// Up to [`PROGRESS_MAX`] reports of progress. One more is dropped.
-    progress: mpsc::Receiver<(Topic, Bytes)>,
-    progress_sender: mpsc::Sender<(Topic, Bytes)>,
-    /// By reply subject. The limit on a program's output bounds its chunks.
-    events: mpsc::UnboundedReceiver<(Topic, Event)>,
-    event_sender: mpsc::UnboundedSender<(Topic, Event)>,
-    payload_bytes_max: usize,
+    progress: mpsc::Receiver<(Key, Bytes)>,
+    progress_sender: mpsc::Sender<(Key, Bytes)>,
+    /// The limit on a program's output bounds its chunks.
+    events: mpsc::UnboundedReceiver<(Key, Event)>,
+    event_sender: mpsc::UnboundedSender<(Key, Event)>,
+    /// The reports for the present connection.
+    unsent: VecDeque<Report>,
+    /// When to stop the programs whose attempts have not been resumed.
+    give_up_at: Option<Instant>,
+    pub(super) payload_bytes_max: usize,
     streams_output: bool,
     /// The delay for a program that asks for a retry without naming one. None if programs cannot ask.
     retry_after: Option<RetryDelay>,
 }
 
-enum Outcome {
-    Done(Bytes),
-    Failed(String),
-    RetryAfter(RetryDelay),
-}
+/// This command's number for an attempt.
+pub(super) type Key = u64;
 
 /// These share a queue, so that the end of a program cannot overtake its output.
 enum Event {
     Chunk(Bytes),
+    /// A program that was stopped has no outcome.
     Ended(Option<Outcome>),
 }
 
 struct Attempt {
     id: String,
     number: String,
+    /// None until the attempt is resumed on the present connection.
+    reply_to: Option<Topic>,
+    /// The subject that resumes the attempt, if it can be resumed.
+    resumption: Option<Topic>,
+    /// The output and the answer, which a resumed attempt sends again.
+    parts: Vec<Part>,
+    has_ended: bool,
     stop: CancellationToken,
+    program: AbortHandle,
+}
+
+/// A message about an attempt, without the attempt's reply subject.
+struct Part {
+    suffix: &'static str,
+    headers: Headers,
+    payload: Bytes,
 }
 
 /// A message for the node about an attempt.
 pub(super) struct Report {
     pub(super) message: Message,
-    pub(super) ends_attempt: bool,
+    /// Set if this is the attempt's answer.
+    pub(super) ends: Option<Key>,
 }
 
 /// The node's notice that a job was taken from this worker.
@@ -67,57 +86,95 @@ struct StopNotice {
 }
 
 impl Attempts {
-    pub(super) fn new(
-        payload_bytes_max: usize,
-        streams_output: bool,
-        retry_after: Option<RetryDelay>,
-    ) -> Self {
+    pub(super) fn new(streams_output: bool, retry_after: Option<RetryDelay>) -> Self {
         let (event_sender, events) = mpsc::unbounded_channel();
         let (progress_sender, progress) = mpsc::channel(PROGRESS_MAX);
         Self {
-            running: HashMap::new(),
+            by_key: BTreeMap::new(),
+            last_key: 0,
             programs: JoinSet::new(),
             progress,
             progress_sender,
             events,
             event_sender,
-            payload_bytes_max,
+            unsent: VecDeque::new(),
+            give_up_at: None,
+            payload_bytes_max: 0,
             streams_output,
             retry_after,
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.running.is_empty()
+        self.by_key.is_empty()
+    }
+
+    /// Whether a program is running, or an answer may still reach a node in time.
+    pub(super) fn are_busy(&self) -> bool {
+        let is_busy = |attempt: &Attempt| {
+            !attempt.has_ended || attempt.reply_to.is_some() || self.give_up_at.is_some()
+        };
+        self.by_key.values().any(is_busy)
     }
 
     pub(super) fn start(&mut self, command: Arc<str>, job: Message, reply_to: Topic) {
         let header = |name| job.headers.get(name).unwrap_or_default().to_owned();
         let (id, number) = (header("Tidings-Job"), header("Tidings-Attempt"));
+        let resumption = job.headers.get("Tidings-Resumable");
+        let resumption = resumption.and_then(|_| {
+            format!("{RESUME_PREFIX}{id}.{number}.{}", job.topic)
+                .parse()
+                .ok()
+        });
         // The rest allows for the way of the notice, so that the program has ended when the node frees its key.
         let stop_time = header("Tidings-Stop-Timeout").parse::<StopTimeout>();
         let stop_time = stop_time.map_or(Duration::ZERO, |time| time.get() * 9 / 10);
+        self.last_key += 1;
         let stop = CancellationToken::new();
+        let program = self.program(command, job, stop.clone(), stop_time);
         let attempt = Attempt {
-            id: id.clone(),
-            number: number.clone(),
-            stop: stop.clone(),
+            id,
+            number,
+            reply_to: Some(reply_to),
+            resumption,
+            parts: Vec::new(),
+            has_ended: false,
+            stop,
+            program: self.programs.spawn(program),
         };
-        self.running.insert(reply_to.clone(), attempt);
+        self.by_key.insert(self.last_key, attempt);
+    }
+
+    /// Returns the task that runs the program of the newest attempt.
+    fn program(
+        &self,
+        command: Arc<str>,
+        job: Message,
+        stop: CancellationToken,
+        stop_time: Duration,
+    ) -> impl Future<Output = ()> + use<> {
+        let Self {
+            last_key: key,
+            payload_bytes_max,
+            streams_output,
+            retry_after,
+            ..
+        } = *self;
         let progress = self.progress_sender.clone();
-        let events = self.streams_output.then(|| self.event_sender.clone());
-        let bytes_max = self.payload_bytes_max;
-        let retry_after = self.retry_after;
-        self.programs.spawn(async move {
+        let events = self.event_sender.clone();
+        async move {
+            let header = |name| job.headers.get(name).unwrap_or_default();
             let mut variables = program::sender_variables(&job);
-            variables.extend([("TIDINGS_JOB_ID", &*id), ("TIDINGS_JOB_ATTEMPT", &*number)]);
-            let report = |line| drop(progress.try_send((reply_to.clone(), line)));
+            variables.extend([
+                ("TIDINGS_JOB_ID", header("Tidings-Job")),
+                ("TIDINGS_JOB_ATTEMPT", header("Tidings-Attempt")),
+            ]);
+            let report = |line| drop(progress.try_send((key, line)));
             let mut unsent = BytesMut::new();
             let mut write = |bytes: &[u8], is_last| {
-                let Some(events) = &events else { return };
-                unsent.extend_from_slice(bytes);
-                while let Some(chunk) = take_chunk(&mut unsent, bytes_max, is_last) {
-                    let _ = events.send((reply_to.clone(), Event::Chunk(chunk)));
+                unsent.extend_from_slice(if streams_output { bytes } else { &[] });
+                while let Some(chunk) = take_chunk(&mut unsent, payload_bytes_max, is_last) {
+                    let _ = events.send((key, Event::Chunk(chunk)));
                 }
             };
             let on_stdout = |bytes: &[u8]| write(bytes, false);
@@ -136,12 +193,79 @@ impl Attempts {
             )
             .await;
             write(&[], true);
-            (reply_to, (!stop.is_cancelled()).then_some(outcome))
-        });
+            let _ = events.send((key, Event::Ended((!stop.is_cancelled()).then_some(outcome))));
+        }
     }
 
-    /// Ends the program that a notice on `$TIDINGS.job.stops` is about.
-    pub(super) fn stop(&mut self, notice: &[u8]) {
+    /// Records the end of the connection.
+    pub(super) fn detach(&mut self) {
+        self.unsent.clear();
+        self.kill(|attempt| attempt.resumption.is_none());
+        if self
+            .by_key
+            .values()
+            .all(|attempt| attempt.reply_to.is_some())
+        {
+            self.give_up_at = None;
+        }
+        self.give_up_at
+            .get_or_insert(Instant::now() + ResumeKey::OUTAGE_MAX);
+        self.by_key
+            .values_mut()
+            .for_each(|attempt| attempt.reply_to = None);
+    }
+
+    /// Returns the subjects that resume the attempts on a new connection. Without a node that `can_resume`, they end.
+    pub(super) fn resumptions(&mut self, can_resume: bool) -> Vec<Pattern> {
+        self.kill(|_| !can_resume);
+        let subjects = self
+            .by_key
+            .values()
+            .filter_map(|attempt| attempt.resumption.as_ref());
+        subjects.map(Pattern::from).collect()
+    }
+
+    /// Forgets attempts whose jobs other workers may have already.
+    fn kill(&mut self, is_lost: impl Fn(&Attempt) -> bool) {
+        for (_, attempt) in self.by_key.extract_if(.., |_, attempt| is_lost(attempt)) {
+            attempt.program.abort();
+        }
+    }
+
+    /// Handles a notice of a stop or the answer to a resumption. Returns any other message, which is a job.
+    pub(super) fn receive(&mut self, message: Message) -> anyhow::Result<Option<Message>> {
+        if message.topic.as_str().starts_with(RESUME_PREFIX) {
+            self.resume(message)?;
+        } else if message.reply_to.is_none() {
+            self.stop(&message.payload);
+        } else {
+            return Ok(Some(message));
+        }
+        Ok(None)
+    }
+
+    fn resume(&mut self, answer: Message) -> anyhow::Result<()> {
+        let is_meant = |attempt: &Attempt| attempt.resumption.as_ref() == Some(&answer.topic);
+        let Some((&key, attempt)) = self
+            .by_key
+            .iter_mut()
+            .find(|(_, attempt)| is_meant(attempt))
+        else {
+            return Ok(());
+        };
+        attempt.reply_to = answer.reply_to.clone();
+        if attempt.reply_to.is_some() {
+            return self.queue(key, 0);
+        }
+        let ErrorAnswer { error } = serde_json::from_slice(&answer.payload)?;
+        output::write_stderr(format_args!("cannot resume job {}: {error}", attempt.id));
+        attempt.stop.cancel();
+        attempt.resumption = None;
+        self.by_key.retain(|_, attempt| !attempt.is_over());
+        Ok(())
+    }
+
+    fn stop(&mut self, notice: &[u8]) {
         let Ok(StopNotice {
             id,
             attempt,
@@ -151,192 +275,155 @@ impl Attempts {
             return;
         };
         let number = attempt.to_string();
-        let mut running = self.running.values();
+        let mut running = self.by_key.values().filter(|one| !one.has_ended);
         if let Some(attempt) = running.find(|one| one.id == id && one.number == number) {
             output::write_stderr(format_args!("ending the program of job {id}: {reason}"));
             attempt.stop.cancel();
         }
     }
 
-    /// Waits until a program writes, reports progress or ends. Cancelling the call loses nothing.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Report> {
-        loop {
-            tokio::select! {
-                Some(ended) = self.programs.join_next() => {
-                    let (reply_to, result) = ended?;
-                    let _ = self.event_sender.send((reply_to, Event::Ended(result)));
-                }
-                Some((reply_to, event)) = self.events.recv() => return match event {
-                    Event::Chunk(chunk) => Ok(Report {
-                        message: self.text_message(&reply_to, "write", chunk)?,
-                        ends_attempt: false,
-                    }),
-                    Event::Ended(result) => self.finish(reply_to, result),
-                },
-                Some((reply_to, line)) = self.progress.recv() => {
-                    if self.running.contains_key(&reply_to) {
-                        let message = self.text_message(&reply_to, "progress", line)?;
-                        return Ok(Report { message, ends_attempt: false });
-                    }
+    /// Records that the node has read an attempt's answer.
+    pub(super) fn confirm(&mut self, key: Key) {
+        self.by_key.remove(&key);
+    }
+
+    /// Waits until something happens to an attempt, and returns the report if one is due. Cancelling the call loses nothing.
+    pub(super) async fn next(&mut self) -> anyhow::Result<Option<Report>> {
+        if let Some(report) = self.unsent.pop_front() {
+            return Ok(Some(report));
+        }
+        tokio::select! {
+            Some(ended) = self.programs.join_next() => match ended {
+                Err(panic) if panic.is_panic() => return Err(panic.into()),
+                _ => {}
+            },
+            Some((key, event)) = self.events.recv() => self.record(key, event)?,
+            Some((key, line)) = self.progress.recv() => {
+                let running = self.by_key.get(&key).filter(|attempt| !attempt.has_ended);
+                if let Some(reply_to) = running.and_then(|attempt| attempt.reply_to.as_ref()) {
+                    let message = Part::text(".progress", line, self.payload_bytes_max).message(reply_to)?;
+                    return Ok(Some(Report { message, ends: None }));
                 }
             }
+            () = sleep_until(self.give_up_at.unwrap_or_else(Instant::now)), if self.give_up_at.is_some() => self.give_up(),
+        }
+        Ok(None)
+    }
+
+    fn give_up(&mut self) {
+        self.give_up_at = None;
+        for attempt in self
+            .by_key
+            .values()
+            .filter(|attempt| attempt.reply_to.is_none() && !attempt.has_ended)
+        {
+            output::write_stderr(format_args!(
+                "ending the program of job {}: no node has resumed it in time",
+                attempt.id
+            ));
+            attempt.stop.cancel();
         }
     }
 
-    fn finish(&mut self, reply_to: Topic, result: Option<Outcome>) -> anyhow::Result<Report> {
-        let attempt = self.running.remove(&reply_to);
-        let Attempt { id, number, .. } = attempt.expect("each program has its attempt");
-        let max = self.payload_bytes_max;
-        let (verb, error) = match result {
+    fn record(&mut self, key: Key, event: Event) -> anyhow::Result<()> {
+        let Some(attempt) = self.by_key.get_mut(&key) else {
+            return Ok(());
+        };
+        let part = match event {
+            Event::Chunk(chunk) => Part::text(".write", chunk, usize::MAX),
+            Event::Ended(outcome) => {
+                attempt.has_ended = true;
+                attempt.answer(outcome, self.payload_bytes_max)?
+            }
+        };
+        attempt.parts.push(part);
+        let newest = attempt.parts.len() - 1;
+        self.by_key.retain(|_, attempt| !attempt.is_over());
+        self.queue(key, newest)
+    }
+
+    /// Queues the parts of an attempt from this index on, if it has a reply subject.
+    fn queue(&mut self, key: Key, first: usize) -> anyhow::Result<()> {
+        let Some(Attempt {
+            reply_to: Some(reply_to),
+            parts,
+            ..
+        }) = self.by_key.get(&key)
+        else {
+            return Ok(());
+        };
+        for part in &parts[first..] {
+            let ends = (part.suffix != ".write").then_some(key);
+            self.unsent.push_back(Report {
+                message: part.message(reply_to)?,
+                ends,
+            });
+        }
+        Ok(())
+    }
+}
+
+impl Attempt {
+    /// Whether its program has ended, and no node wants its answer.
+    fn is_over(&self) -> bool {
+        self.has_ended && self.reply_to.is_none() && self.resumption.is_none()
+    }
+
+    fn answer(&self, outcome: Option<Outcome>, max: usize) -> anyhow::Result<Part> {
+        let Self { id, number, .. } = self;
+        let mut release = Part::text(".release", Bytes::new(), max);
+        let (suffix, error) = match outcome {
             // The node keeps the slot of a stopped job until it gets an answer.
-            None => return Report::release(&reply_to),
+            None => return Ok(release),
             Some(Outcome::Done(output)) if output.len() <= max => {
-                return Ok(Report::done(reply_to, output));
+                return Ok(Part::text("", output, max));
             }
             Some(Outcome::Done(output)) => {
                 let bytes = output.len();
                 (
-                    "reject",
+                    ".reject",
                     format!(
                         "the output has {bytes} bytes, the limit (payload_bytes_max) is {max}; \
                          raise that setting, or send the data with `tidings stream write`"
                     ),
                 )
             }
-            Some(Outcome::Failed(error)) => ("fail", error),
+            Some(Outcome::Failed(error)) => (".fail", error),
             Some(Outcome::RetryAfter(delay)) => {
                 let delay = humantime::format_duration(delay.get()).to_string();
                 output::write_stderr(format_args!("job {id} is retried after {delay}"));
-                let mut report = Report::release(&reply_to)?;
-                report.message.headers = Headers::default().with("Tidings-After", &delay)?;
-                return Ok(report);
+                release.headers = Headers::default().with("Tidings-After", &delay)?;
+                return Ok(release);
             }
         };
         let summary = error.lines().next().unwrap_or_default();
         output::write_stderr(format_args!(
             "attempt {number} of job {id} has failed ({summary})"
         ));
-        Ok(Report {
-            message: self.text_message(&reply_to, verb, error.into())?,
-            ends_attempt: true,
-        })
-    }
-
-    fn text_message(
-        &self,
-        reply_to: &Topic,
-        verb: &str,
-        mut text: Bytes,
-    ) -> anyhow::Result<Message> {
-        text.truncate(self.payload_bytes_max);
-        Ok(Message::new(format!("{reply_to}.{verb}").parse()?, text))
+        Ok(Part::text(suffix, error.into(), max))
     }
 }
 
-impl Report {
-    pub(super) fn done(reply_to: Topic, result: Bytes) -> Self {
+impl Part {
+    fn text(suffix: &'static str, mut payload: Bytes, bytes_max: usize) -> Self {
+        payload.truncate(bytes_max);
         Self {
-            message: Message::new(reply_to, result),
-            ends_attempt: true,
+            suffix,
+            headers: Headers::default(),
+            payload,
         }
     }
 
-    pub(super) fn release(reply_to: &Topic) -> anyhow::Result<Self> {
-        Ok(Self {
-            message: Message::new(format!("{reply_to}.release").parse()?, ""),
-            ends_attempt: true,
-        })
+    fn message(&self, reply_to: &Topic) -> anyhow::Result<Message> {
+        let topic = format!("{reply_to}{}", self.suffix).parse()?;
+        Ok(Message::new(topic, self.payload.clone()).with_headers(self.headers.clone()))
     }
 }
 
-/// Takes up to `bytes_max` of a program's output. Half a character waits for its rest, unless the
-/// program `has_ended`, because readers decode each chunk by itself.
-fn take_chunk(output: &mut BytesMut, bytes_max: usize, has_ended: bool) -> Option<Bytes> {
-    let length = output.len().min(bytes_max);
-    let length = match str::from_utf8(&output[..length]) {
-        Err(error) if error.error_len().is_none() && !has_ended => error.valid_up_to(),
-        _ => length,
-    };
-    (length > 0).then(|| output.split_to(length).freeze())
+/// Returns the message that gives a job back.
+pub(super) fn release(reply_to: &Topic) -> anyhow::Result<Message> {
+    Part::text(".release", Bytes::new(), 0).message(reply_to)
 }
 
-/// Runs the program for a job. Its standard error goes on to that of this process, and its newest
-/// line to `report`. An error includes the last lines.
-async fn run(
-    command: &str,
-    job: &Message,
-    variables: &[(&str, &str)],
-    retry_after: Option<RetryDelay>,
-    on_stdout: impl FnMut(&[u8]),
-    report: impl Fn(Bytes),
-    stop: impl Future<Output = Duration>,
-) -> Outcome {
-    // Progress bars end their lines with a carriage return.
-    let is_line_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
-    let mut tail = Vec::new();
-    let on_stderr = |bytes: &[u8]| {
-        // A closed standard error does not stop the work.
-        let _ = io::stderr().write_all(bytes);
-        tail.extend(bytes);
-        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
-        if bytes.iter().any(is_line_end) {
-            let mut whole_lines = tail.rsplit(is_line_end).skip(1);
-            let line = whole_lines.find(|line| !line.is_empty());
-            report(Bytes::copy_from_slice(line.unwrap_or_default()));
-        }
-    };
-    let result = program::run_observed(command, job, variables, on_stdout, on_stderr, stop).await;
-    if let (Ok(exit), Some(default)) = (&result, retry_after)
-        && exit.status.code() == Some(TEMPORARY_FAILURE)
-    {
-        return Outcome::RetryAfter(requested_delay(&exit.output).unwrap_or(default));
-    }
-    match (
-        result.and_then(Exit::into_result),
-        String::from_utf8_lossy(&tail).trim(),
-    ) {
-        (Ok(output), _) => Outcome::Done(output),
-        (Err(problem), "") => Outcome::Failed(problem),
-        (Err(problem), last_lines) => Outcome::Failed(format!("{problem}: {last_lines}")),
-    }
-}
-
-/// Reads the last line of a program's output as a time, or as seconds like HTTP's `Retry-After`.
-fn requested_delay(output: &[u8]) -> Option<RetryDelay> {
-    let line = output
-        .trim_ascii_end()
-        .rsplit(|byte| *byte == b'\n')
-        .next()?;
-    let line = str::from_utf8(line).ok()?.trim();
-    line.parse().or_else(|_| format!("{line}s").parse()).ok()
-}
-
-/// `EX_TEMPFAIL` of sysexits.h.
-const TEMPORARY_FAILURE: i32 = 75;
+const RESUME_PREFIX: &str = "$TIDINGS.job.resume.";
 const PROGRESS_MAX: usize = 1_024;
-/// Together with the exit status, it fits into the 2 KiB of an error that a node keeps.
-const TAIL_BYTES: usize = 1_900;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    proptest::proptest! {
-        #[test]
-        fn delay_is_the_last_line_of_any_output(before: Vec<u8>, seconds in 0..5_000_000_u64, unit in "s?\r?\n?") {
-            requested_delay(&before);
-            let output = [&before, format!("\n{seconds}{unit}").as_bytes()].concat();
-            let read = requested_delay(&output).map(|delay| delay.get().as_secs());
-            assert_eq!(read, (seconds <= 30 * 86_400).then_some(seconds));
-        }
-    }
-
-    #[test]
-    fn a_chunk_ends_inside_a_character_only_if_the_output_does() {
-        let mut output = BytesMut::from(&"ab€€".as_bytes()[..7]);
-        assert_eq!(take_chunk(&mut output, 4, false).unwrap(), "ab");
-        assert_eq!(take_chunk(&mut output, 4, false).unwrap(), "€");
-        assert_eq!(take_chunk(&mut output, 4, false), None);
-        assert_eq!(take_chunk(&mut output, 4, true).unwrap().len(), 2);
-    }
-}

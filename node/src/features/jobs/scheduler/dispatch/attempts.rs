@@ -2,10 +2,13 @@
 //!
 //! Only the worker's node knows whether an attempt is still running. So the scheduler *claims* each
 //! attempt that it has not begun on the present channel, and that node answers.
+//!
+//! A lost attempt that its agent can resume is *suspended*: its job stays running for a while, although no node has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidings_identity::NodeId;
+use tokio::time::Instant;
 
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::placement::Presence;
@@ -24,6 +27,8 @@ pub(super) struct Attempts {
     postponed: BTreeMap<(NodeId, JobId), u32>,
     /// The unsettled outcomes of jobs that may have another owner now, up to [`PASSED_ON_MAX`].
     passed_on: Vec<(NodeId, JobId, u32)>,
+    /// When the suspended attempts are given up.
+    suspended: BTreeSet<(Instant, NodeId, JobId)>,
 }
 
 #[derive(Default)]
@@ -32,6 +37,7 @@ struct Attempt {
     /// The worker whose slot it takes. That is unknown once the channel has restarted.
     worker: Option<WorkerNumber>,
     progress: Option<String>,
+    suspended_until: Option<Instant>,
 }
 
 impl Attempts {
@@ -39,7 +45,7 @@ impl Attempts {
         let attempt = Attempt {
             number,
             worker: Some(worker),
-            progress: None,
+            ..Attempt::default()
         };
         self.by_node
             .entry(node.clone())
@@ -112,7 +118,7 @@ impl Attempts {
         }
     }
 
-    fn claim(&mut self, ledger: &mut Ledger<'_>, node: NodeId, id: JobId, number: u32) {
+    pub(super) fn claim(&mut self, ledger: &mut Ledger<'_>, node: NodeId, id: JobId, number: u32) {
         ledger.send(&node, Order::Claim(id, number));
         self.claimed.insert((node, id), number);
     }
@@ -143,13 +149,14 @@ impl Attempts {
         self.claimed.keys().map(|(node, _)| node.clone()).collect()
     }
 
-    /// Returns the attempts on the wanted nodes, with their numbers.
+    /// Returns the attempts on the wanted nodes, with their numbers, apart from suspended ones.
     pub(super) fn on(&self, is_wanted: impl Fn(&NodeId) -> bool) -> Vec<(NodeId, JobId, u32)> {
         let mut found = Vec::new();
         for (node, attempts) in self.by_node.iter().filter(|(node, _)| is_wanted(node)) {
             found.extend(
                 attempts
                     .iter()
+                    .filter(|(_, attempt)| attempt.suspended_until.is_none())
                     .map(|(id, attempt)| (node.clone(), *id, attempt.number)),
             );
         }
@@ -158,6 +165,35 @@ impl Attempts {
 
     pub(super) fn number(&self, node: &NodeId, id: JobId) -> Option<u32> {
         Some(self.by_node.get(node)?.get(&id)?.number)
+    }
+
+    pub(super) fn suspended_until(&self, node: &NodeId, id: JobId) -> Option<Instant> {
+        self.by_node.get(node)?.get(&id)?.suspended_until
+    }
+
+    /// Suspends an attempt, unless it is suspended already. Returns the worker whose slot is free now.
+    pub(super) fn suspend(
+        &mut self,
+        node: &NodeId,
+        id: JobId,
+        until: Instant,
+    ) -> Option<WorkerNumber> {
+        let attempt = self.by_node.get_mut(node)?.get_mut(&id)?;
+        let until = *attempt.suspended_until.get_or_insert(until);
+        self.suspended.insert((until, node.clone(), id));
+        attempt.worker.take()
+    }
+
+    /// Returns a suspended attempt whose agent has not come back in time.
+    pub(super) fn next_overdue(&mut self, now: Instant) -> Option<(NodeId, JobId, u32)> {
+        while self.suspended.first()?.0 <= now {
+            let (until, node, id) = self.suspended.pop_first()?;
+            if self.suspended_until(&node, id) == Some(until) {
+                let number = self.number(&node, id)?;
+                return Some((node, id, number));
+            }
+        }
+        None
     }
 
     pub(super) fn progress(&self, node: &NodeId, id: JobId) -> Option<String> {
@@ -174,6 +210,7 @@ impl Attempts {
             return false;
         };
         attempt.progress = progress.map(shorten);
+        attempt.suspended_until = None;
         true
     }
 

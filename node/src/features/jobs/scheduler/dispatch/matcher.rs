@@ -18,6 +18,7 @@ use super::turns::Turns;
 use crate::core::pattern_tree::PatternTree;
 use crate::features::jobs::protocol::{WORKERS_MAX, WorkerNumber, WorkerProfile};
 use crate::features::jobs::store::tables::{Place, Queue};
+use crate::features::resume_key::Mark;
 
 type WorkerKey = (NodeId, WorkerNumber);
 type DemandKey = (Scope, Pattern);
@@ -68,6 +69,7 @@ pub(super) struct Match {
     pub(super) node: NodeId,
     pub(super) worker: WorkerNumber,
     pub(super) agent: Option<AgentName>,
+    pub(super) mark: Option<Mark>,
     pub(super) is_invited: bool,
 }
 
@@ -326,6 +328,7 @@ impl Demand {
                     node,
                     worker: number,
                     agent: worker.profile.agent.clone(),
+                    mark: worker.profile.mark,
                     is_invited,
                 });
             }

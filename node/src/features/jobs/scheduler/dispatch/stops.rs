@@ -2,11 +2,14 @@
 //!
 //! A cancelled job has ended in the store, while its worker may still be busy. So a serial attempt holds its key
 //! until the worker's node reports its end. After a restart, that node reports the attempt as running, and gets
-//! the order to stop again.
+//! the order to stop again. An agent that is between two nodes hears of the stop only when it tries to resume the
+//! attempt, so a lost attempt holds its key for as long as it would wait for that agent.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidings_identity::NodeId;
+use tokio::time::Instant;
 
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::StopReason;
@@ -25,6 +28,9 @@ struct Stop {
     reason: StopReason,
     line: LineId,
     place: Place,
+    resume_wait: Duration,
+    /// Set once no node has the attempt.
+    held_until: Option<Instant>,
 }
 
 impl Stops {
@@ -46,6 +52,8 @@ impl Stops {
             reason,
             line,
             place,
+            resume_wait: record.resume_wait().unwrap_or_default(),
+            held_until: None,
         };
         serial.begin_stop(line, place);
         if let Some(earlier) = self.0.insert((node.clone(), record.id), stop) {
@@ -74,8 +82,34 @@ impl Stops {
         }
     }
 
-    pub(super) fn give_up(&mut self, serial: &mut Serial, is_gone: impl Fn(&NodeId) -> bool) {
-        for (_, stop) in self.0.extract_if(.., |(node, _), _| is_gone(node)) {
+    /// Records that no node has an attempt. It holds its key until this time, or else for its whole wait.
+    pub(super) fn lose(
+        &mut self,
+        (node, id, attempt): (&NodeId, JobId, u32),
+        until: Option<Instant>,
+        now: Instant,
+    ) {
+        let stop = self.0.get_mut(&(node.clone(), id));
+        if let Some(stop) = stop.filter(|stop| stop.attempt == attempt) {
+            stop.held_until
+                .get_or_insert(until.unwrap_or(now + stop.resume_wait));
+        }
+    }
+
+    /// Loses the attempts on nodes that are gone, and frees the keys whose time has come.
+    pub(super) fn advance(
+        &mut self,
+        serial: &mut Serial,
+        is_gone: impl Fn(&NodeId) -> bool,
+        now: Instant,
+    ) {
+        let ended = self.0.extract_if(.., |(node, _), stop| {
+            if is_gone(node) {
+                stop.held_until.get_or_insert(now + stop.resume_wait);
+            }
+            stop.held_until.is_some_and(|until| until <= now)
+        });
+        for (_, stop) in ended {
             serial.end_stop(stop.line, stop.place);
         }
     }

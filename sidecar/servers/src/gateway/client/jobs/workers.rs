@@ -14,8 +14,8 @@ use futures::{FutureExt, StreamExt};
 use rustc_hash::FxHashMap;
 use serde_json::json;
 use tidings::gateway::BudgetShare;
-use tidings::jobs::{Job, JobError, StopTimeout, Worker, WorkerControl};
-use tidings::{Headers, Message, Topic};
+use tidings::jobs::{Job, JobError, StopReason, StopTimeout, Worker, WorkerControl};
+use tidings::{Headers, Message, Session, Topic};
 
 use super::answer::{invalid, refusal};
 use super::silence::{SilenceWatch, Stage};
@@ -27,6 +27,8 @@ use crate::gateway::protocol::client_error::ClientError;
 pub(crate) const WORK_PREFIX: &str = "$TIDINGS.job.work.";
 /// The reply subject of an attempt, before its number.
 pub(crate) const ATTEMPT_PREFIX: &str = "$TIDINGS.job.attempt.";
+/// A subscription to this prefix, an id, an attempt and a topic resumes that attempt.
+pub(crate) const RESUME_PREFIX: &str = "$TIDINGS.job.resume.";
 /// The subject on which a client learns that a job was taken from it.
 pub(crate) const STOPS: &str = "$TIDINGS.job.stops";
 /// A subscription to this prefix and a time sets the stop timeout of the client's serial jobs.
@@ -46,7 +48,12 @@ pub(crate) struct Workers {
     pub(crate) stop_timeout: Option<StopTimeout>,
     /// The future notice of each attempt's stop, if the client has asked for such notices.
     future_stops: FuturesUnordered<Abortable<BoxFuture<'static, String>>>,
+    /// The attempts that are being resumed. With [`RESUMPTIONS_MAX`], the client is not read.
+    resumptions: FuturesUnordered<BoxFuture<'static, Resumed>>,
 }
+
+/// The `sid` and the subject of a resumption, and its outcome.
+type Resumed = (Arc<str>, Topic, Result<Job, JobError>);
 
 struct ClientWorker {
     subscription: Subscription,
@@ -90,6 +97,7 @@ impl Workers {
             stops: None,
             stop_timeout: None,
             future_stops: FuturesUnordered::new(),
+            resumptions: FuturesUnordered::new(),
         }
     }
 
@@ -101,6 +109,25 @@ impl Workers {
             control: worker.control(),
             jobs: stream::unfold(worker, next).boxed(),
         });
+    }
+
+    /// Begins to resume the attempt that a subject names. Returns none if it names no attempt.
+    pub(crate) fn resume(&mut self, session: &Session, subject: &str, sid: &str) -> Option<()> {
+        let (id, rest) = subject.strip_prefix(RESUME_PREFIX)?.split_once('.')?;
+        let (attempt, topic) = rest.split_once('.')?;
+        let (sid, subject) = (sid.into(), subject.parse().ok()?);
+        let resuming = session.resume_job(
+            &topic.parse().ok()?,
+            id.parse().ok()?,
+            attempt.parse().ok()?,
+        );
+        self.resumptions
+            .push(Box::pin(async move { (sid, subject, resuming.await) }));
+        Some(())
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.resumptions.len() >= RESUMPTIONS_MAX
     }
 
     /// Sends the notices of stopped jobs to this subscription, instead of any earlier one.
@@ -236,9 +263,33 @@ impl Workers {
     }
 
     pub(crate) fn poll_notice(&mut self, cx: &mut Context<'_>) -> Poll<Notice> {
+        if let Poll::Ready(Some(resumed)) = self.resumptions.poll_next_unpin(cx) {
+            return Poll::Ready(self.answer_resumption(resumed));
+        }
         match self.poll_stop(cx) {
             Poll::Pending if self.bytes < FREE_BYTES || self.held.admits(0) => self.poll_job(cx),
             stop => stop,
+        }
+    }
+
+    fn answer_resumption(&mut self, (sid, topic, resumed): Resumed) -> Notice {
+        let (message, reply_to) = match resumed {
+            Ok(job) => {
+                let (message, reply_to) = self.begin_attempt(job);
+                (
+                    Message::new(topic, "{}").with_headers(message.headers),
+                    reply_to,
+                )
+            }
+            Err(error) => {
+                let refusal = json!(JobErrorAnswer::from(&error));
+                (Message::new(topic, refusal.to_string()), String::new())
+            }
+        };
+        Notice::Message {
+            sid,
+            message,
+            reply_to,
         }
     }
 
@@ -266,7 +317,7 @@ impl Workers {
             return Poll::Pending;
         };
         let mut worker = self.workers.remove(index);
-        let mut job = match job {
+        let job = match job {
             Ok(job) => job,
             Err(JobError::Denied(_)) => {
                 let sid = &worker.subscription.sid;
@@ -276,16 +327,22 @@ impl Workers {
             // The inbox reports why the session ended.
             Err(_) => return Poll::Pending,
         };
-        if let Some(timeout) = self.stop_timeout {
-            job.set_stop_timeout(timeout);
-        }
-        self.last_number += 1;
-        let reply_to = format!("{ATTEMPT_PREFIX}{}", self.last_number);
-        let notice = worker.subscription.deliver(as_message(&mut job), reply_to);
+        let (message, reply_to) = self.begin_attempt(job);
+        let notice = worker.subscription.deliver(message, reply_to);
         if !worker.subscription.is_used_up() {
             // Last in the list, so that every worker gets its turn.
             self.workers.push(worker);
         }
+        Poll::Ready(notice)
+    }
+
+    /// Returns the job as a message, and its reply subject.
+    fn begin_attempt(&mut self, mut job: Job) -> (Message, String) {
+        if let Some(timeout) = self.stop_timeout {
+            job.set_stop_timeout(timeout);
+        }
+        let message = as_message(&mut job);
+        self.last_number += 1;
         self.bytes += held_bytes(&job);
         self.held.set(self.bytes);
         let mut attempt = Attempt {
@@ -296,7 +353,7 @@ impl Workers {
             self.future_stops.push(attempt.await_stop());
         }
         self.attempts.insert(self.last_number, attempt);
-        Poll::Ready(notice)
+        (message, format!("{ATTEMPT_PREFIX}{}", self.last_number))
     }
 }
 
@@ -328,8 +385,17 @@ impl Attempt {
     fn await_stop(&mut self) -> Abortable<BoxFuture<'static, String>> {
         let (id, attempt) = (self.job.id(), self.job.attempt());
         let notice = move |reason| json!({ "id": id, "attempt": attempt, "reason": reason });
-        let stopped = self.job.stopped().map(notice);
-        let (notice, handle) = abortable(stopped.map(|json| json.to_string()).boxed());
+        let (stopped, is_resumable) = (self.job.stopped(), self.job.is_resumable());
+        let (notice, handle) = abortable(
+            async move {
+                match stopped.await {
+                    // The client goes on, and resumes the attempt once this connection has closed.
+                    StopReason::Ended if is_resumable => std::future::pending().await,
+                    reason => notice(reason).to_string(),
+                }
+            }
+            .boxed(),
+        );
         self.stop_notice = Some(handle);
         notice
     }
@@ -344,23 +410,29 @@ impl Notice {
     }
 }
 
-/// Returns a job as its worker gets it, with the headers for its sender, its id, its attempt and its stop timeout.
+/// Returns a job as its worker gets it, with the headers for its sender, its id, its attempt, its stop timeout and
+/// whether it can be resumed.
 fn as_message(job: &mut Job) -> Message {
     const JOB: &str = "Tidings-Job";
     const ATTEMPT: &str = "Tidings-Attempt";
     const STOP_TIMEOUT: &str = "Tidings-Stop-Timeout";
+    const RESUMABLE: &str = "Tidings-Resumable";
     let payload = job.take_payload();
     let message = job.message();
     let applied = message.headers.with_applied();
     let headers = applied.as_ref().unwrap_or(&message.headers);
     // Only well-formed lines are left after `with_sender`, so none can hide one of these names.
     let headers = headers.with_sender(message.sender());
-    let headers = job_options::without(&headers, &[JOB, ATTEMPT, STOP_TIMEOUT])
+    let headers = job_options::without(&headers, &[JOB, ATTEMPT, STOP_TIMEOUT, RESUMABLE])
         .with(JOB, &job.id().to_string())
         .and_then(|headers| headers.with(ATTEMPT, &job.attempt().to_string()))
         .and_then(|headers| match job.stop_timeout() {
             Some(time) => headers.with(STOP_TIMEOUT, &format!("{}ms", time.as_millis())),
             None => Ok(headers),
+        })
+        .and_then(|headers| match job.is_resumable() {
+            true => headers.with(RESUMABLE, "true"),
+            false => Ok(headers),
         })
         .expect("digits can be added to a well-formed block");
     Message::new(message.topic.clone(), payload).with_headers(headers)
@@ -372,4 +444,6 @@ fn held_bytes(job: &Job) -> usize {
     job.message().size_bytes() + OVERHEAD_BYTES
 }
 
+/// As many as a worker can have slots.
+const RESUMPTIONS_MAX: usize = 4_096;
 const FREE_BYTES: usize = 1 << 20;

@@ -1,0 +1,111 @@
+//! Runs the program for one job, and turns its end into an outcome.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tidings::Message;
+use tidings::jobs::RetryDelay;
+
+use crate::cli::messages::program::{self, Exit};
+
+pub(super) enum Outcome {
+    Done(Bytes),
+    Failed(String),
+    RetryAfter(RetryDelay),
+}
+
+/// Takes up to `bytes_max` of a program's output. Half a character waits for its rest, unless the
+/// program `has_ended`, because readers decode each chunk by itself.
+pub(super) fn take_chunk(
+    output: &mut BytesMut,
+    bytes_max: usize,
+    has_ended: bool,
+) -> Option<Bytes> {
+    let length = output.len().min(bytes_max);
+    let length = match str::from_utf8(&output[..length]) {
+        Err(error) if error.error_len().is_none() && !has_ended => error.valid_up_to(),
+        _ => length,
+    };
+    (length > 0).then(|| output.split_to(length).freeze())
+}
+
+/// Runs the program for a job. Its standard error goes on to that of this process, and its newest
+/// line to `report`. An error includes the last lines.
+pub(super) async fn run(
+    command: &str,
+    job: &Message,
+    variables: &[(&str, &str)],
+    retry_after: Option<RetryDelay>,
+    on_stdout: impl FnMut(&[u8]),
+    report: impl Fn(Bytes),
+    stop: impl Future<Output = Duration>,
+) -> Outcome {
+    // Progress bars end their lines with a carriage return.
+    let is_line_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
+    let mut tail = Vec::new();
+    let on_stderr = |bytes: &[u8]| {
+        // A closed standard error does not stop the work.
+        let _ = io::stderr().write_all(bytes);
+        tail.extend(bytes);
+        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+        if bytes.iter().any(is_line_end) {
+            let mut whole_lines = tail.rsplit(is_line_end).skip(1);
+            let line = whole_lines.find(|line| !line.is_empty());
+            report(Bytes::copy_from_slice(line.unwrap_or_default()));
+        }
+    };
+    let result = program::run_observed(command, job, variables, on_stdout, on_stderr, stop).await;
+    if let (Ok(exit), Some(default)) = (&result, retry_after)
+        && exit.status.code() == Some(TEMPORARY_FAILURE)
+    {
+        return Outcome::RetryAfter(requested_delay(&exit.output).unwrap_or(default));
+    }
+    match (
+        result.and_then(Exit::into_result),
+        String::from_utf8_lossy(&tail).trim(),
+    ) {
+        (Ok(output), _) => Outcome::Done(output),
+        (Err(problem), "") => Outcome::Failed(problem),
+        (Err(problem), last_lines) => Outcome::Failed(format!("{problem}: {last_lines}")),
+    }
+}
+
+/// Reads the last line of a program's output as a time, or as seconds like HTTP's `Retry-After`.
+fn requested_delay(output: &[u8]) -> Option<RetryDelay> {
+    let line = output
+        .trim_ascii_end()
+        .rsplit(|byte| *byte == b'\n')
+        .next()?;
+    let line = str::from_utf8(line).ok()?.trim();
+    line.parse().or_else(|_| format!("{line}s").parse()).ok()
+}
+
+/// `EX_TEMPFAIL` of sysexits.h.
+const TEMPORARY_FAILURE: i32 = 75;
+/// Together with the exit status, it fits into the 2 KiB of an error that a node keeps.
+const TAIL_BYTES: usize = 1_900;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn delay_is_the_last_line_of_any_output(before: Vec<u8>, seconds in 0..5_000_000_u64, unit in "s?\r?\n?") {
+            requested_delay(&before);
+            let output = [&before, format!("\n{seconds}{unit}").as_bytes()].concat();
+            let read = requested_delay(&output).map(|delay| delay.get().as_secs());
+            assert_eq!(read, (seconds <= 30 * 86_400).then_some(seconds));
+        }
+    }
+
+    #[test]
+    fn a_chunk_ends_inside_a_character_only_if_the_output_does() {
+        let mut output = BytesMut::from(&"ab€€".as_bytes()[..7]);
+        assert_eq!(take_chunk(&mut output, 4, false).unwrap(), "ab");
+        assert_eq!(take_chunk(&mut output, 4, false).unwrap(), "€");
+        assert_eq!(take_chunk(&mut output, 4, false), None);
+        assert_eq!(take_chunk(&mut output, 4, true).unwrap().len(), 2);
+    }
+}
