@@ -147,7 +147,8 @@ async def test_asynchronous_agent_refuses_a_foreign_or_closed_loop_before_it_sen
         assert await agent.jobs() == []
 
 
-def test_blocking_holder_reads_its_topic_until_it_loses_the_claim(tmp_path):
+def test_blocking_holder_reads_its_topic_until_it_loses_the_claim(tmp_path, monkeypatch):
+    monkeypatch.setattr("tidings._resuming.RESUME_SECONDS", 0.01)
     with cluster(tmp_path) as (node,), tidings.blocking.connect(node.client) as agent:
         overlooked = agent.claim("other", ttl=3600)
         with agent.claim("desk", ttl=3600) as claim:

@@ -96,7 +96,7 @@ async def test_output_continues_or_restarts_after_a_fault(tmp_path, fault):
                 node.kill()
                 node.start()
             may_finish.set()
-            assert await rest == ([(2, True, "a"), (2, False, "b")] if "worker" in fault else [(1, False, "b")])
+            assert await rest == ([(1, True, "a"), (1, False, "b")] if "worker" in fault else [(1, False, "b")])
 
 
 async def test_output_that_is_no_longer_stored_gives_the_result_an_error_or_a_gap(tmp_path):

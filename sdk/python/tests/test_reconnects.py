@@ -29,11 +29,9 @@ async def test_agent_keeps_presence_watch_and_jobs(tmp_path, fault):
             @agent.worker("work")
             async def work(job):
                 attempts.put_nowait(job.attempt)
-                if job.attempt == 1:
-                    await asyncio.Event().wait()
+                await until(lambda: gaps)
                 return job.attempt
 
-            # A job whose worker's node has crashed waits for the hold of 30 s, unless that node comes back.
             job = await observer.submit("work")
             await attempts.get()
             result = asyncio.create_task(agent.job(job.id).result())
@@ -57,7 +55,7 @@ async def test_agent_keeps_presence_watch_and_jobs(tmp_path, fault):
             async with observer.watch("team") as seen:
                 present = lambda: [(member.node, member.metadata) for member in seen.members]  # noqa: E731
                 await until(lambda: present() == [(agent.node, {"step": 2})])
-            assert (await result).json() > 1
+            assert (await result).json() == 1
             await stream.write("after")
             assert (await next_chunk).text() == "after"
 

@@ -30,6 +30,7 @@ from ._link.nats_client import NatsClient
 from ._members import AgentInfo, Directory, Listing, Member, Recipient
 from ._messages import Message
 from ._opening import Opening, OpeningIterator
+from ._resuming import Resumer
 from ._stream_names import FoundStream
 from ._stream_writers import StreamWriter, open_stream
 from ._streams import StreamReader, Streams
@@ -79,11 +80,12 @@ class Agent:
         self._connection = connection
         self._on_gap = on_gap
         self._subscriptions = Subscriptions(connection)
-        self._claims = Claims(self._subscriptions, on_gap)
+        self._resumer = Resumer(connection)
+        self._claims = Claims(self._subscriptions, self._resumer, on_gap)
         self._detours = Detours(connection)
         self._directory = Directory(connection)
         self._streams = Streams(connection, on_gap)
-        self._workers = Workers(connection)
+        self._workers = Workers(connection, self._resumer)
         self._awaits_claims: asyncio.Future[None] = connection.loop.create_future()
         """Resolves when only claims keep the agent of a stopping program open."""
 
@@ -526,6 +528,7 @@ class Agent:
                 if is_interrupted:
                     self._claims.stop()
                 await self._claims.end_blocks(limit, cancel=True)
+                await self._resumer.settle(deadlines())
             await self._connection.flush(deadlines())
         finally:
             await self._connection.close()

@@ -1,6 +1,6 @@
 """Claims: subscriptions that are alone on their topics.
 
-A `Claim` belongs to one connection and is never restored, so a reconnect cannot make a former holder the holder again.
+A `Claim` that has ended is never held again, so a reconnect cannot make a former holder the holder again.
 A standby that loses its place begins a new `Claim`, and the program sees only the one that is granted.
 """
 
@@ -22,6 +22,7 @@ from ._connection import Observer
 from ._gaps import GapHandler
 from ._leases import Leases
 from ._messages import Message
+from ._resuming import Resumer
 from ._subscriptions import Subscription, Subscriptions
 from ._wire import checked_name, duration, logger
 from .errors import ClaimLostError, ClaimTakenError, DisconnectedError, InvalidError, TidingsError
@@ -53,13 +54,13 @@ class Claim:
     After a loss, stop the work and then release the claim, because a successor waits for that for up to the TTL.
     """
 
-    def __init__(self, registry: "Claims", topic: str, subject: str, ttl: float) -> None:
+    def __init__(self, registry: "Claims", topic: str, options: str, ttl: float) -> None:
         self.topic = topic
         self.fence: int = 0
         """The fencing number. It exceeds the number of every earlier holder that the nodes know of."""
         self._registry = registry
         self._connection = registry.connection
-        self._session = self._connection.link.session
+        self._options = options
         self._sid = next(_sids)
         self._first_notice: asyncio.Future[None] = self._connection.loop.create_future()
         self._is_handed_over = False
@@ -70,13 +71,16 @@ class Claim:
         self._is_in_block = False
         self._block_task: asyncio.Task[Any] | None = None
         self._lease = registry.leases.add(self, ttl)
+        self._detached_until = math.inf
+        """The end of the claim unless it is resumed. The lease cannot tell, because any pong renews that."""
         registry.subscribed.add(self)
-        self._session.subscribe(self._sid, subject, "", self._receive)
+        self._subscribe(",explain=true" if "tidings_claim_waits" in self._connection.link.session.info else "")
 
     @property
     def held(self) -> bool:
         """Whether the agent holds the claim now, which is right even just after a freeze or a blocked event loop."""
-        if self._lease.remaining > 0 and not self._end and not self._connection.link.is_inherited:
+        is_safe = self._lease.remaining > 0 and time.monotonic() < self._detached_until
+        if is_safe and not self._end and not self._connection.link.is_inherited:
             return True
         self._is_end_seen = True
         return False
@@ -84,7 +88,7 @@ class Claim:
     async def lost(self, timeout: float | None = None) -> ClaimLostError:
         """Waits until the claim has ended, and returns the reason. After a release, its code is `released`."""
         self._connection.check_caller()
-        self._lease.expire_if_due()
+        self._expire_if_due()
         try:
             async with asyncio.timeout(timeout):
                 while not self._end:
@@ -97,7 +101,7 @@ class Claim:
     async def release(self, *, timeout: float | None = None) -> None:
         """Frees the topic, and raises `ClaimLostError` if the claim was lost without the program having seen that."""
         deadline = self._connection.deadline(timeout)
-        self._lease.expire_if_due()
+        self._expire_if_due()
         unseen = None if self._is_end_seen or self._end is _RELEASED else self._end
         self._is_end_seen = True
         self._finish(_RELEASED)
@@ -157,6 +161,10 @@ class Claim:
         self._is_in_block = True
         _enclosing.set((*(claim for claim in _enclosing.get() if claim in claim._registry.subscribed), self))
 
+    def _subscribe(self, option: str) -> None:
+        self._session = self._connection.link.session
+        self._session.subscribe(self._sid, f"{NOTICES}.{self._options}{option}.{self.topic}", "", self._receive)
+
     async def _wait_for_turn(self, wait_for_all: bool) -> _End | None:
         """Returns None if the claim is held. Otherwise it has left the line."""
         try:
@@ -187,17 +195,59 @@ class Claim:
             self._registry.leases.extend(notice["ms"] / 1000)
         elif notice["event"] == "waiting":
             logger.warning("the claim on %s waits: %s", self.topic, notice["reason"])
+        elif notice["event"] in ("held", "lost", "refused") and self in self._registry.resumer:
+            self._on_resumption(notice)
         elif notice["event"] in ("lost", "refused"):
-            holder = Claimant._of(notice["holder"]) if "holder" in notice else None
-            self._finish(_End(notice["code"], notice["error"], holder))
+            self._finish(_end_in(notice))
         elif notice["event"] == "held" and not self._first_notice.done():
             self._lease.is_granted = True
             self.fence = notice["fence"]
             self._first_notice.set_result(None)
 
+    def _detach(self) -> None:
+        self._expire_if_due()
+        if not self._connection.link.can_resume:
+            self._leave(_DISCONNECTED)
+        elif self not in self._registry.resumer:
+            self._detached_until = self._registry.resumer.add(self, math.inf if self._end else self._lease.remaining)
+
+    def _resume(self) -> None:
+        self._registry.resuming.add(self.topic)
+        self._subscribe(f",resume={self.fence}")
+
+    def _abandon(self) -> None:
+        self._finish(_DISCONNECTED)
+        if self not in self._registry.resumer:
+            self._leave()
+
+    def _on_resumption(self, notice: dict[str, Any]) -> None:
+        registry = self._registry
+        self._expire_if_due()
+        self._detached_until = math.inf
+        registry.resumer.remove(self)
+        registry.resuming.discard(self.topic)
+        if notice["event"] != "held":
+            self._finish(_end_in(notice))
+        if self not in registry.subscribed:
+            self._unsubscribe()
+        elif notice["event"] == "refused":
+            self._leave()
+        elif not self._end:
+            if "_messages" in vars(self):
+                self._messages._report("reconnected", None)
+        elif self._end is not _RELEASED:
+            # The node takes the claim for held, and would wait forever for a program that never releases a lost one.
+            patience = min(self._lease.ttl, self._connection.stop_timeout)
+            self._connection.loop.call_later(self._ended_at + patience - time.monotonic(), self._leave)
+
+    def _expire_if_due(self) -> None:
+        self._lease.expire_if_due()
+        if time.monotonic() >= self._detached_until:
+            self._expire()
+
     def _expire(self) -> None:
         if self._is_handed_over:  # A standby keeps its place unless the node says otherwise.
-            self._finish(_EXPIRED)
+            self._finish(_EXPIRED if self._detached_until == math.inf else _DISCONNECTED)
 
     def _finish(self, end: _End) -> None:
         """Tells the program of the end. The subscription stays, because it keeps the successor waiting."""
@@ -219,9 +269,15 @@ class Claim:
         self._finish(end)
         if self in self._registry.subscribed:
             self._registry.subscribed.remove(self)
-            self._session.unsubscribe(self._sid)
-            # Under backpressure the node reads that late, and may send the extensions of all claims here until then.
-            self._session.round_trip().add_done_callback(self._forget)
+            if self not in self._registry.resumer:
+                self._unsubscribe()
+
+    def _unsubscribe(self) -> None:
+        self._session.unsubscribe(self._sid)
+        if self.fence and self._session is self._connection.link.session:
+            self._registry.resumer.confirm(self)
+        # Under backpressure the node reads that late, and may send the extensions of all claims here until then.
+        self._session.round_trip().add_done_callback(self._forget)
 
     def _forget(self, pong: asyncio.Future[None]) -> None:
         if not pong.exception():
@@ -236,8 +292,9 @@ class Claim:
 class Claims(Observer):
     """All claims of an agent."""
 
-    def __init__(self, subscriptions: Subscriptions, on_gap: GapHandler | None) -> None:
+    def __init__(self, subscriptions: Subscriptions, resumer: Resumer, on_gap: GapHandler | None) -> None:
         self.subscriptions = subscriptions
+        self.resumer = resumer
         self.connection = subscriptions.connection
         self.on_gap = on_gap
         self.leases = Leases(self.connection)
@@ -245,6 +302,8 @@ class Claims(Observer):
         """Limits the releases under way, because the renewal of the other claims waits behind them."""
         self.subscribed: set[Claim] = set()
         """The claims that the node knows, including the lost ones that the program has not released yet."""
+        self.resuming: set[str] = set()
+        """The topics of the resumptions that the node has yet to answer."""
         self.stop_deadline: float | None = None
         """Is set once the program stops."""
         self.connection.observers[self] = None
@@ -273,7 +332,7 @@ class Claims(Observer):
         if self.stop_deadline is None:
             self.stop_deadline = self.connection.loop.time() + self.connection.stop_timeout
             for claim in [*self.subscribed]:
-                claim._lease.expire_if_due()
+                claim._expire_if_due()
                 claim._finish(_RELEASED)
         return any(claim._is_handed_over for claim in self.subscribed)
 
@@ -307,8 +366,10 @@ class Claims(Observer):
             await self.connection.ready(math.inf)
             if self.stop_deadline is not None:
                 raise DisconnectedError("the agent is closing")
-            explain = ",explain=true" if "tidings_claim_waits" in self.connection.link.session.info else ""
-            claim = Claim(self, topic, f"{NOTICES}.{options}{explain}.{topic}", ttl)
+            if topic in self.resuming:  # The topic would seem taken by a claim that the program has released.
+                await asyncio.sleep(POLL_SECONDS)
+                continue
+            claim = Claim(self, topic, options, ttl)
             end = await claim._wait_for_turn(wait_for_all)
             if end is None:
                 return claim
@@ -320,16 +381,27 @@ class Claims(Observer):
     def _work(self) -> list[asyncio.Task[Any]]:
         """Closing the connection would start the successors of holders that have not stopped their work yet."""
         now = time.monotonic()
-        is_busy = any(claim.fence and now < claim._ended_at + claim._lease.ttl for claim in self.subscribed)
+        staying = (claim for claim in self.subscribed if claim._end or not self.connection.link.can_resume)
+        is_busy = any(claim.fence and now < claim._ended_at + claim._lease.ttl for claim in staying)
         return [self.connection.spawn(asyncio.sleep(POLL_SECONDS))] if is_busy else []
 
-    def _on_lost(self) -> None:
-        for claim in [*self.subscribed]:
+    def _on_leaving(self) -> None:
+        """Standbys leave their lines, because the node would keep a claim whose grant the agent no longer reads."""
+        for claim in [claim for claim in self.subscribed if not claim._is_handed_over]:
             claim._leave(_DISCONNECTED)
+
+    def _on_lost(self) -> None:
+        self.resuming.clear()
+        for claim in [*self.subscribed]:
+            claim._detach()
+
+    def _on_resubscribed(self) -> None:
+        if self.resuming:  # The next regular renewal may be too late.
+            self.leases.renew()
 
     def _on_closed(self, error: TidingsError | None) -> None:
         for claim in [*self.subscribed]:
-            claim._lease.expire_if_due()
+            claim._expire_if_due()
             claim._leave(_DISCONNECTED if error else _RELEASED)
 
 
@@ -339,6 +411,10 @@ def _options(ttl: float, min_nodes: int, wait: bool) -> str:
     if not isinstance(min_nodes, int):
         raise InvalidError(f"min_nodes must be a whole number, not {min_nodes!r}")
     return f"ttl={duration(ttl)},min_nodes={min_nodes},wait={'true' if wait else 'false'}"
+
+
+def _end_in(notice: dict[str, Any]) -> _End:
+    return _End(notice["code"], notice["error"], Claimant._of(notice["holder"]) if "holder" in notice else None)
 
 
 def _refusal(topic: str, end: _End) -> TidingsError:

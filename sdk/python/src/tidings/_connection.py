@@ -70,8 +70,14 @@ class Listener:
 class Observer:
     """A feature that has state on the node."""
 
+    def _on_leaving(self) -> None:
+        """The connection is about to end, and its node will keep the agent's jobs and claims for the next one."""
+
     def _on_lost(self) -> None:
-        """The connection is gone, and the node has forgotten the agent."""
+        """The connection is gone, and the node has forgotten the agent, apart from the work that can be resumed."""
+
+    def _on_resubscribed(self) -> None:
+        """A new connection has got the subscriptions, and no call has used it yet."""
 
     async def _on_restored(self) -> None:
         """There is a new connection, with the same subscriptions. Another loss cancels this call."""
@@ -205,11 +211,14 @@ class Connection:
         session = self.link.session
         size = len(payload) + len(headers)
         if size > session.max_payload:  # The node would close the connection.
-            raise TooLargeError(
-                f"the message has {size} bytes, but the node accepts {session.max_payload}: "
-                "write large data to a stream in smaller parts, or raise limits.payload_bytes_max"
-            )
+            raise self.too_large(size)
         session.publish(subject, reply, payload, headers)
+
+    def too_large(self, size: int) -> TooLargeError:
+        return TooLargeError(
+            f"the message has {size} bytes, but the node accepts {self.link.session.max_payload}: "
+            "write large data to a stream in smaller parts, or raise limits.payload_bytes_max"
+        )
 
     def send_unconfirmed(self, subject: str, payload: bytes, headers: bytes) -> None:
         """Sends a message whose refusal or loss the next `flush` raises."""
@@ -459,6 +468,13 @@ class Connection:
         self._changed.set()
         self._changed.clear()
 
+    def on_leaving(self) -> None:
+        """Keeps the node from taking the end of the connection for the end of the agent, which would free its work."""
+        if self.link.can_resume:
+            for observer in [*self.observers]:
+                observer._on_leaving()
+            self.link.session.subscribe(next(_sids), "$TIDINGS.moving", "", lambda *_: None)
+
     def on_lost(self) -> None:
         if self.ended.done():
             return
@@ -494,6 +510,8 @@ class Connection:
                 self._subscribe(listener)
             except TooLargeError as error:
                 self._restore_without_metadata(listener, error)
+        for observer in [*self.observers]:
+            observer._on_resubscribed()
         self._restored_at = self.loop.time()
         self._set_up(True)
         self._restoring = [self.spawn(observer._on_restored()) for observer in self.observers]
@@ -510,6 +528,7 @@ class Connection:
         with contextlib.suppress(TidingsError):
             if self._waiting:
                 await asyncio.wait([*self._waiting], timeout=MOVE_SECONDS)
+            self.on_leaving()
             await self.round_trip(self.deadline(MOVE_SECONDS))
         self.link.reconnect()
 

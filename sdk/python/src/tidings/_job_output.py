@@ -24,7 +24,7 @@ class JobChunk(Chunk):
         super().__init__(data, offset)
         self.attempt = attempt
         self.restarts = restarts
-        """Whether another attempt begins with this chunk, so that all earlier chunks are void."""
+        """Whether all earlier chunks are void, because another attempt begins, or a resumed one writes again."""
         self.is_result = is_result
         """Whether this last chunk is the job's result, in place of output that is no longer stored."""
 

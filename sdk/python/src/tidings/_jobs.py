@@ -155,7 +155,7 @@ class JobHandle:
     def follow(self, offset: int = 0, *, attempt: int = 1, on_gap: GapHandler | None = None) -> JobReader:
         """Reads what the worker writes, until the job has ended. Raises `JobFailedError` unless the job is done.
 
-        If a chunk `restarts`, it begins the output of another attempt. `offset` skips chunks only of `attempt`.
+        If a chunk `restarts`, the output begins again with it. `offset` skips chunks only of `attempt`.
 
         If the job is done and its output has expired, the last chunk `is_result`. Other missing chunks raise
         `MissingChunksError`. If this call or the agent has an `on_gap`, both cases are reported to that instead.

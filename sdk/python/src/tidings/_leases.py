@@ -1,4 +1,4 @@
-"""Knows until when the claims of a connection are safe, and renews them all with one ping.
+"""Knows until when the claims of an agent are safe, and renews them all with one ping.
 
 A pong proves that no successor starts within a TTL after its ping was sent, unless a notice of the loss came first.
 Claims with the same TTL share a *lease*, so their number does not affect the cost of a renewal.

@@ -38,6 +38,7 @@ class StreamReader:
         """The offset of the next chunk. Pass it to `follow` to resume later."""
         self._connection = streams.connection
         self._on_gap = on_gap
+        self._job = job
         self._pages = Pages(streams.connection, id, job)
         self._page = Page(offset, [], None, None)
         self._chunks: deque[bytes] = deque()
@@ -103,7 +104,8 @@ class StreamReader:
         self._pages.close()
         if state == "complete":
             raise StopAsyncIteration
-        if state == "aborted" and self._connection.is_settling:
+        # The reader of a job asks again by itself, and then also learns of a new stream.
+        if state == "aborted" and self._connection.is_settling and not self._job:
             self._page.end = None  # The agent's new node may only believe that the writer's node is down.
             return await asyncio.sleep(0.1)
         # A stream without a name cannot be stopped, but its writer may give the same reason.

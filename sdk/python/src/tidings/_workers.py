@@ -2,36 +2,59 @@
 
 import asyncio
 import contextlib
+import functools
 import inspect
+import itertools
 import json
 import os
 import weakref
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from . import _answers, errors
 from ._connection import STOP_SECONDS, Connection, Deadlines, Listener, Observer
 from ._headers import encode_headers
 from ._messages import Delivery
+from ._resuming import POLL_SECONDS, Resumer
 from ._threads import joining_threads
 from ._tracing import trace_of
 from ._wire import checked_name, duration, encode, logger
 from .errors import DisconnectedError, InvalidError, Reject, RetryAfter, TidingsError, TooLargeError
 
+E = TypeVar("E", bound=BaseException)
+
 SLOTS_MAX = 4096
 TEXT_CHARACTERS_MAX = 2048
 """A node keeps only the beginning of an error or a progress report."""
+KEPT_BYTES_MAX = 4 << 20
+"""How much output an attempt keeps in order to write it again. With more, it ends with its connection."""
+CHUNK_OVERHEAD_BYTES = 64
+
+_Outcome = tuple[str, bytes, bytes]
+"""The suffix of an answer's subject, its payload and its block of headers."""
+_RELEASE: _Outcome = (".release", b"", b"")
+_sids = map("r{}".format, itertools.count(1))
 
 
 class Job(Delivery):
     """One attempt at a job, as its worker gets it."""
 
-    __slots__ = ("_is_given_up",)
+    __slots__ = ("_interrupt", "_is_abandoned", "_kept", "_kept_bytes", "_outcome", "_reports", "_resumer")
 
-    def __init__(self, connection: Connection, topic: str, reply: str, data: bytes, headers: bytes) -> None:
-        super().__init__(connection, topic, reply, data, headers)
-        self._is_given_up = False
+    def __init__(self, workers: "Workers", topic: str, reply: str, data: bytes, headers: bytes) -> None:
+        super().__init__(workers.connection, topic, reply, data, headers)
+        is_resumable = workers.connection.link.can_resume and b"\r\nTidings-Resumable:" in headers
+        self._resumer = workers.resumer if is_resumable else None
+        self._kept: list[bytes] | None = [] if is_resumable else None
+        """All chunks so far, or None if the attempt cannot go on after a loss of its connection."""
+        self._kept_bytes = 0
+        self._reports: dict[str, bytes] = {}
+        """The last report of each kind, by the suffix of its subject."""
+        self._outcome: _Outcome | None = None
+        self._is_abandoned = False
+        self._interrupt: Callable[[], None] | None = None
+        """Cancels the handler. It is set once the handler has lost a connection."""
 
     @property
     def id(self) -> str:
@@ -45,30 +68,114 @@ class Job(Delivery):
     async def progress(self, text: str = "", *, timeout: float | None = None) -> None:
         """Reports that the work goes on, which restarts the job's deadline. The text appears in its description."""
         await self._connection.ready_or_lost(self._generation, self._connection.deadline(timeout))
-        self._answer(".progress", _shortened(text))
+        self._report(".progress", _shortened(text))
 
     async def write(self, chunk: object, *, timeout: float | None = None) -> None:
         """Adds a chunk to the output of this attempt, which others can `follow`. It restarts the job's deadline."""
         connection = self._connection
         data = encode(chunk)
+        size = len(data) + CHUNK_OVERHEAD_BYTES
         deadline = connection.deadline(timeout)
         await connection.ready_or_lost(self._generation, deadline)
-        if not self._is_current:
+        while self._goes_on and not self._is_current and self._kept_bytes + size > KEPT_BYTES_MAX:
+            if connection.loop.time() >= deadline:
+                raise DisconnectedError("the agent has lost its node, and cannot keep more of the job's output")
+            await asyncio.sleep(POLL_SECONDS)
+        if not self._goes_on:
             raise DisconnectedError(f"the attempt at the job {self.id} has ended with its connection")
-        await connection.send_confirmed(f"{self._reply}.write", data, b"", deadline)
+        if len(data) > connection.link.session.max_payload:
+            raise connection.too_large(len(data))
+        self._kept_bytes += size
+        if self._kept is not None and self._kept_bytes <= KEPT_BYTES_MAX:
+            self._kept.append(data)
+        else:
+            self._kept = None
+        if self._is_current:
+            try:
+                await connection.send_confirmed(f"{self._reply}.write", data, b"", deadline)
+            except DisconnectedError:
+                if not self._goes_on:
+                    raise
+
+    @property
+    def _is_assigned(self) -> bool:
+        """Whether the nodes may still count this attempt as running."""
+        return self._is_current or (self._resumer is not None and self in self._resumer)
+
+    @property
+    def _goes_on(self) -> bool:
+        return self._is_assigned and not self._is_abandoned
 
     @property
     def _holds_key(self) -> bool:
-        return self._is_current and "Tidings-Stop-Timeout" in self.headers
+        return self._is_assigned and "Tidings-Stop-Timeout" in self.headers
 
-    def _give_up(self) -> None:
-        """Gives the job back although its handler is still running."""
-        self._answer(".release", b"")
-        self._is_given_up = True
+    def _report(self, suffix: str, data: bytes) -> None:
+        if not self._outcome:
+            self._reports[suffix] = data
+            if self._is_current:
+                self._connection.send(self._reply + suffix, data)
 
     def _answer(self, suffix: str, data: bytes, headers: bytes = b"") -> None:
-        if self._is_current and not self._is_given_up:
+        """Ends the attempt. Only the first answer counts, because a job may be given back while its handler runs."""
+        if not self._outcome:
+            self._outcome = _RELEASE if self._is_abandoned else (suffix, data, headers)
+            self._send_outcome()
+
+    def _send_outcome(self) -> None:
+        if self._outcome and self._is_current:
+            suffix, data, headers = self._outcome
             self._connection.send(self._reply + suffix, data, headers)
+            if self._resumer:
+                self._resumer.confirm(self)
+
+    def _detach(self, interrupt: Callable[[], None]) -> None:
+        was_current = self._generation == self._connection.generation - 1
+        if was_current and not self._outcome:
+            self._interrupt = interrupt
+            if self._resumer:
+                self._resumer.add(self)
+            if self._kept is None:
+                self._abandon()
+
+    def _abandon(self) -> None:
+        if self._interrupt and not self._outcome:
+            self._is_abandoned = True
+            self._kept = None
+            self._interrupt()
+
+    def _resume(self) -> None:
+        session = self._connection.link.session
+        sid = next(_sids)
+
+        def receive(_subject: str, reply: str, data: bytes, _headers: bytes) -> None:
+            session.forget(sid)
+            assert self._resumer
+            self._resumer.remove(self)
+            if reply:
+                self._continue_on(reply)
+            elif not self._outcome:
+                self._abandon()
+                logger.warning("cannot resume the job %s: %s", self.id, json.loads(data)["error"])
+
+        session.subscribe(sid, f"$TIDINGS.job.resume.{self.id}.{self.attempt}.{self.topic}", "", receive)
+
+    def _continue_on(self, reply: str) -> None:
+        """Repeats all that the attempt has said. This never suspends, so no new chunk can overtake the kept ones."""
+        self._reply = reply
+        self._generation = self._connection.generation
+        with contextlib.suppress(TooLargeError):  # The new node may have a lower limit.
+            for chunk in self._kept or ():
+                self._connection.send(f"{reply}.write", chunk)
+            for suffix, data in self._reports.items():
+                self._connection.send(reply + suffix, data)
+            if self._kept is not None:
+                return self._send_outcome()
+        # The output is incomplete, so the job has to run again.
+        self._abandon()
+        if self._outcome:
+            self._outcome = _RELEASE
+            self._send_outcome()
 
 
 JobHandler = Callable[[Job], Awaitable[object]]
@@ -159,7 +266,7 @@ class Worker(Observer):
                 self._workers.failure.set_result(error)
 
     def _receive(self, topic: str, reply: str, data: bytes, headers: bytes) -> None:
-        job = Job(self._connection, topic, reply, data, headers)
+        job = Job(self._workers, topic, reply, data, headers)
         task = asyncio.create_task(self._run(job))
         self._running[task] = job
         task.add_done_callback(self._answer)
@@ -199,11 +306,14 @@ class Worker(Observer):
         except Reject as reject:
             job._answer(".reject", _shortened(str(reject)))
         except BaseException as error:
-            if stop := _stop_behind(error):  # Another attempt would write the answer that somebody has just stopped.
+            # Another attempt would write the answer that somebody has just stopped.
+            if stop := _cause_of(error, errors.StreamStoppedError):
                 return job._answer(".reject", _shortened(f"{type(stop).__name__}: {stop}"))
             if was_interrupted:
                 return job._answer(".release", b"")
             logger.warning("attempt %d at the job %s has failed", job.attempt, job.id, exc_info=error)
+            if job._interrupt and _cause_of(error, DisconnectedError):  # The outage is not the job's fault.
+                return job._answer(".release", b"")
             if self._workers.is_finishing:  # systemd also sends its signal to the handler's child processes.
                 return job._answer(".release", b"")
             job._answer(".fail", _shortened(f"{type(error).__name__}: {error}".removesuffix(": ")))
@@ -221,19 +331,24 @@ class Worker(Observer):
     def _work(self) -> list[asyncio.Task[bytes]]:
         return [*self._running]
 
-    def _on_lost(self) -> None:
+    def _interrupt_others(self) -> None:
         for task in self._other_tasks():
             self._interrupt(task)
 
+    def _on_lost(self) -> None:
+        for task, job in self._running.items():
+            job._detach(functools.partial(self._interrupt, task))
+
     def _on_closed(self, error: TidingsError | None) -> None:
-        self._on_lost()
+        self._interrupt_others()
 
 
 class Workers:
     """All workers of an agent. They share the node's notices of stopped jobs."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, resumer: Resumer) -> None:
         self.connection = connection
+        self.resumer = resumer
         self.failure: asyncio.Future[TidingsError] = connection.loop.create_future()
         """The first refusal of a worker."""
         self.is_finishing = False
@@ -269,11 +384,11 @@ class Workers:
         for worker in workers:
             worker._starting.cancel()
             connection.stop_listening(worker._listener)
-            worker._on_lost()
+            worker._interrupt_others()
         running = {task: worker._running[task] for worker in workers for task in worker._other_tasks()}
         serial = {task: job for task, job in running.items() if job._holds_key}
         for job in serial.values():
-            job._answer(".stopping", b"")  # The attempt no longer fails if the process is killed meanwhile.
+            job._report(".stopping", b"")  # The attempt no longer fails if the process is killed meanwhile.
         if workers and not was_closing:
             with contextlib.suppress(TidingsError):
                 await connection.round_trip(deadlines())  # Jobs may have been under way.
@@ -282,10 +397,10 @@ class Workers:
         await self._release(serial, stop_deadline)
 
     async def _release(self, jobs: dict[asyncio.Task[bytes], Job], deadline: float) -> None:
-        if unanswered := [task for task, job in jobs.items() if not job._is_given_up]:
+        if unanswered := [task for task, job in jobs.items() if not job._outcome]:
             _, running = await asyncio.wait(unanswered, timeout=deadline - self.connection.loop.time())
             for task in running:
-                jobs[task]._give_up()
+                jobs[task]._answer(*_RELEASE)
 
     def _all(self) -> list[Worker]:
         return [observer for observer in self.connection.observers if isinstance(observer, Worker)]
@@ -310,13 +425,13 @@ def _redefines(new: JobHandler, old: JobHandler) -> bool:
     return (new.__module__, code.co_qualname) == (old.__module__, old_code.co_qualname)
 
 
-def _stop_behind(failure: BaseException) -> errors.StreamStoppedError | None:
-    """Finds the stop of a stream that has caused a failure, even if a task group or a library has wrapped it."""
+def _cause_of(failure: BaseException, kind: type[E]) -> E | None:
+    """Finds an error of some kind that has caused a failure, even if a task group or a library has wrapped it."""
     pending = [failure]
     seen = set()
     while pending:
         error = pending.pop()
-        if isinstance(error, errors.StreamStoppedError):
+        if isinstance(error, kind):
             return error
         if id(error) not in seen:
             seen.add(id(error))

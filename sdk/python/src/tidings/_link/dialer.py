@@ -4,6 +4,7 @@ import asyncio
 import copy
 import dataclasses
 import json
+import math
 import os
 import ssl
 import time
@@ -23,6 +24,8 @@ from .servers import Server, Servers
 from .session import Session
 
 RESTART_PAUSE_SECONDS_MAX = 15
+HURRIED_PAUSE_SECONDS = 0.1
+"""Replaces the default of `reconnect_time_wait` while there is work to resume."""
 
 ErrorHandler = Callable[[Exception], None]
 
@@ -53,6 +56,15 @@ class Dialer:
         self._local = next((address.local for address in addresses if address.local), None)
         self._start = start
         self._needs_tls = bool(self.options.tls or self.options.tls_handshake_first)
+        self._resume_key = os.urandom(16).hex()
+        # Shorter pauses would also use up a limited number of attempts sooner.
+        self._may_hurry = options.get("reconnect_time_wait") is None and self.options.max_reconnect_attempts <= 0
+        self._hurry_until = -math.inf
+
+    def hurry(self, until: float) -> None:
+        """Shortens the pauses between attempts to reconnect, until this time on the monotonic clock."""
+        if self._may_hurry:
+            self._hurry_until = max(self._hurry_until, until)
 
     def for_other_nodes(self) -> Self:
         """Returns a dialer for a single session with the same login, about which the application is not called back."""
@@ -125,7 +137,9 @@ class Dialer:
             except Exception as error:
                 on_error(error)
         server = self.servers.rotate()
-        await asyncio.sleep(max(server.tried_at + self.options.reconnect_time_wait - time.monotonic(), 0))
+        now = time.monotonic()
+        pause = HURRIED_PAUSE_SECONDS if now < self._hurry_until else self.options.reconnect_time_wait
+        await asyncio.sleep(max(server.tried_at + pause - now, 0))
         return server
 
     async def _open(self, server: Server) -> Session:
@@ -182,6 +196,8 @@ class Dialer:
                 raise session.error
 
         fields = await self.options.connect_fields(session.info.get("nonce"))
+        if self.options.allow_reconnect:
+            fields["tidings_resume_key"] = self._resume_key
         session.write(f"CONNECT {json.dumps(fields)}\r\n".encode())
         await round_trip()
         session.ask_for_refusals()

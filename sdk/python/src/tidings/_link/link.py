@@ -23,6 +23,7 @@ class Owner(Protocol):
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]: ...
     def on_refusal(self, refusal: dict[str, Any]) -> None: ...
     def on_draining(self) -> None: ...
+    def on_leaving(self) -> None: ...
     def on_lost(self) -> None: ...
     def on_restored(self) -> None: ...
     def on_ended(self, error: TidingsError | None) -> None: ...
@@ -47,6 +48,8 @@ class Link:
         self.guest: Guest | None = None
         self.is_up = False
         self.is_open = False
+        self.can_resume = False
+        """Whether jobs and claims can outlive the session, and the session can take over those of an earlier one."""
         self.is_inherited = False
         """Whether this process is a fork of the one that has connected."""
         self.last_error: Exception | None = None
@@ -85,6 +88,7 @@ class Link:
     def _begin(self, session: Session) -> None:
         self.session = session
         self.is_up = True
+        self.can_resume = self._options.allow_reconnect and bool(session.info.get("tidings_resume"))
         session.handler = self
         session.keep_alive(self._options.ping_interval, self._options.max_outstanding_pings)
         self._discover()
@@ -115,6 +119,11 @@ class Link:
     def _give_up(self, error: TidingsError) -> None:
         self.owner.on_ended(error)
         self.owner.spawn(self.close())
+
+    def on_ending(self) -> None:
+        """The session takes its last operations. If the agent itself ends it, the node may still read them."""
+        if self.is_open:
+            self.owner.on_leaving()
 
     def on_lost(self, error: Exception) -> None:
         if not self.is_open:

@@ -33,6 +33,7 @@ class Handler(Protocol):
     def on_refusal(self, refusal: dict[str, Any]) -> None: ...
     def on_error(self, error: Exception) -> None: ...
     def on_other_message(self, sid: bytes, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None: ...
+    def on_ending(self) -> None: ...
     def on_lost(self, error: Exception) -> None: ...
 
 
@@ -143,6 +144,8 @@ class Session(asyncio.Protocol):
         if self.error:
             return
         self.error = error
+        if self.handler:
+            self.handler.on_ending()
         self._write_all()
         if self._timer:
             self._timer.cancel()
