@@ -152,6 +152,7 @@ const CONTINUE: Operation = Operation {
         "$TIDINGS.refusals",
         "$TIDINGS.senders",
         "$TIDINGS.token",
+        "$TIDINGS.unread.{topic}",
     ],
     http: &[
         "POST /v1/attempts/{token}/{report}",
@@ -193,7 +194,7 @@ const SUBMIT_JOB: Operation = Operation {
 pub(crate) const WORK: Operation = Operation {
     nats: &[
         "$TIDINGS.job.work.{slots}.{topic}",
-        "$TIDINGS.job.resume.{id}.{attempt}.{topic}",
+        "$TIDINGS.job.resume.{job}.{number}.{topic}",
     ],
     http: &["POST /v1/topics/{topic}/workers"],
     mcp: &["take_job"],

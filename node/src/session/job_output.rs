@@ -1,6 +1,7 @@
 //! Reads the output of a job, by following the stream of one attempt after the other.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_membership::Topic;
@@ -96,6 +97,23 @@ impl Jobs {
             last_items: VecDeque::new(),
         }
     }
+
+    /// Resolves when a stream's node is down, and the job has a newer stream. The stream itself is aborted only
+    /// after the hold, but its attempt may have resumed elsewhere long before.
+    async fn replaced(&self, id: JobId, stream: &StreamId) {
+        loop {
+            sleep(SILENCE).await;
+            let nodes = self.0.node.membership.view().nodes();
+            if !nodes
+                .iter()
+                .any(|node| node.live && node.run.node == *stream.node())
+                && let Ok(NextStream::Stream(latest)) = self.next_stream(id, None).await
+                && latest.stream != *stream
+            {
+                return;
+            }
+        }
+    }
 }
 
 impl JobFollowing {
@@ -188,7 +206,11 @@ impl JobFollowing {
         else {
             return Ok(None);
         };
-        let followed = following.next().await;
+        let followed = tokio::select! {
+            biased;
+            followed = following.next() => followed,
+            () = self.jobs.replaced(self.id, &stream.stream) => Ok(Followed::End(StreamEnd::Aborted)),
+        };
         // A new policy may have taken the right away.
         if followed.is_ok() && !self.jobs.0.sees(topic, sender.as_ref()) {
             self.reading = None;
@@ -234,3 +256,6 @@ impl JobFollowing {
         }
     }
 }
+
+/// A reader that has waited this long for a chunk looks for a newer stream.
+const SILENCE: Duration = Duration::from_secs(2);

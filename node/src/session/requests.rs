@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_bounds::Time;
+use tidings_identity::NodeRun;
 use tidings_membership::{MemberId, Pattern, Topic};
 use tokio::time::{Instant, timeout_at};
 
@@ -22,6 +23,7 @@ use crate::core::message::sender_headers::FROM_HEADER;
 use crate::core::routing::inbox_locations::PREFIX;
 use crate::core::routing::route::RouteChange;
 use crate::features::assured::outcome::{AssuredOptions, MemberOutcome, Outcome, WaitFor};
+use crate::features::everywhere::rounds::live_peers;
 
 /// The result of [`Session::gather`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +50,8 @@ pub struct Answer {
 #[non_exhaustive]
 pub enum RequestError {
     /// The topic has no subscriber, as far as this node knows. A node that has just started with
-    /// seeds first learns who subscribes on other nodes, which takes up to a second.
+    /// seeds first learns who subscribes on other nodes, which takes up to a second. The only subscriber may also
+    /// have [returned the request unread](Session::return_unread).
     #[error("nobody listens on {topic}")]
     NoResponders {
         /// The topic.
@@ -165,6 +168,7 @@ impl Session {
             Ok(Err(error)) => return Err(error),
             Ok(Ok(false)) => RequestError::NoResponders { topic },
             Ok(Ok(true)) | Err(_) => match timeout_at(until, reply_inbox.answer()).await {
+                Ok(Ok(answer)) if answer.is_unread_notice() => RequestError::NoResponders { topic },
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(_)) => BroadcastError::Ended.into(),
                 Err(_) => RequestError::TimedOut { topic, limit },
@@ -270,6 +274,31 @@ impl Session {
         Ok(receipt)
     }
 
+    /// Fails a request that this session has received as `member` and will never read, for example because its
+    /// claim has ended. The asker gets [`NoResponders`](RequestError::NoResponders) instead of waiting in vain.
+    ///
+    /// Nothing happens if the topic has another subscriber, which may answer. The same holds while a node runs
+    /// release 0.5, whose clients would take the notice for an answer.
+    pub fn return_unread(&self, topic: &Topic, reply_to: Topic, member: Option<MemberId>) {
+        let node = &self.state.node;
+        let view = node.membership.view();
+        let members = view.members(self.scope(), &topic.into());
+        let is_old = |peer: &NodeRun| {
+            node.transport
+                .as_ref()
+                .is_some_and(|transport| transport.peer(&peer.node).version() < UNREAD_VERSION)
+        };
+        if members.iter().any(|other| Some(other.member) != member)
+            || live_peers(&view).iter().any(is_old)
+        {
+            return;
+        }
+        let block = format!("{NO_RESPONDERS}{topic}\r\nTidings-Unread: true\r\n\r\n");
+        // The asker's own time limit applies if the session may no longer answer.
+        let _ = self
+            .broadcast(Message::new(reply_to, "").with_headers(Headers::from_block(block.into())));
+    }
+
     fn open_reply_inbox(&self) -> ReplyInbox<'_> {
         let state = &*self.state;
         let node = &*state.node;
@@ -301,6 +330,19 @@ impl Session {
             member,
             inbox: Inbox::new(mailbox, &node.broker, &node.features, owner, None),
         }
+    }
+}
+
+impl Message {
+    /// Whether this is the notice that a request was [returned unread](Session::return_unread).
+    #[inline]
+    pub fn is_unread_notice(&self) -> bool {
+        self.payload.is_empty()
+            && self
+                .headers
+                .as_block()
+                .starts_with(NO_RESPONDERS.as_bytes())
+            && self.headers.get("Tidings-Unread").is_some()
     }
 }
 
@@ -365,6 +407,11 @@ fn is_one_on_its_way(outcomes: &[MemberOutcome], answers: &[Answer]) -> bool {
 fn has_answered(answers: &[Answer], member: MemberId) -> bool {
     answers.iter().any(|answer| answer.member == member)
 }
+
+/// The beginning of the status with which a NATS server says that nobody listens.
+const NO_RESPONDERS: &str = "NATS/1.0 503\r\nNats-Subject: ";
+/// The first version of the protocol whose nodes know the notice of an unread request.
+const UNREAD_VERSION: u16 = 13;
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tidings::access::{Access, Denied, Rights, Rules};
 use tidings::claims::{ClaimError, ClaimOptions, ClaimWait, WaitCode};
-use tidings::{Config, Message, Node, Scope, SessionOptions, SubscribeOptions, Topic};
+use tidings::requests::RequestError;
+use tidings::{Config, Delivery, Message, Node, Scope, SessionOptions, SubscribeOptions, Topic};
 use tokio::time::{sleep, timeout};
 
 use crate::DEADLINE;
@@ -20,6 +21,41 @@ fn lasting(waits: bool) -> ClaimOptions {
     options.ttl = "1h".parse().unwrap();
     options.waits = waits;
     options
+}
+
+#[tokio::test]
+async fn request_that_is_returned_unread_fails_unless_another_subscriber_may_answer() {
+    let cluster = cluster(2).await;
+    let (holder, mut inbox) = open_session(&cluster.nodes()[0]);
+    let (asker, _inbox) = open_session(&cluster.nodes()[1]);
+    let claim = holder.claim_with(&planner(), lasting(true)).await.unwrap();
+    let mut ask = async || {
+        let _ = holder.everywhere(DEADLINE).await;
+        let returning = async {
+            let request = inbox.recv().await.unwrap();
+            let Delivery::Message { message, .. } = &request else {
+                unreachable!()
+            };
+            holder.return_unread(
+                &planner(),
+                message.reply_to.clone().unwrap(),
+                claim.member(),
+            );
+            holder.answer(&request, "late").unwrap();
+        };
+        tokio::join!(
+            asker.request(Message::new(planner(), ""), DEADLINE),
+            returning
+        )
+        .0
+    };
+    assert_eq!(
+        ask().await.unwrap_err(),
+        RequestError::NoResponders { topic: planner() }
+    );
+    let (other, _inbox) = open_session(&cluster.nodes()[0]);
+    other.subscribe(&">".parse().unwrap()).unwrap();
+    assert_eq!(ask().await.unwrap().payload, "late");
 }
 
 #[tokio::test]

@@ -40,6 +40,15 @@ async def test_standby_follows_the_holder_and_gets_the_messages(servers):
             assert (await asking).text() == "here"
 
 
+async def test_request_that_the_holder_has_not_read_fails_with_its_release(servers):
+    async with tidings.connect(servers[0]) as ann, tidings.connect(servers[1]) as bob:
+        async with ann.claim("counter", ttl=LONG) as claim:
+            asking = asyncio.create_task(bob.ask("counter", timeout=PATIENCE))
+            await until(lambda: claim._messages._backlog.items)
+        with pytest.raises(tidings.NoRespondersError):
+            await asking
+
+
 async def test_released_claim_is_free_and_its_new_holder_is_known_on_any_node(servers):
     async with tidings.connect(servers[0]) as ann, tidings.connect(servers[1]) as bob:
         for agent in 20 * [ann, bob, bob]:

@@ -104,8 +104,8 @@ async def test_job_and_claim_outlive_a_restart_of_a_lone_node(tmp_path, serial):
 @pytest.mark.parametrize("sent", [signal.SIGUSR2, signal.SIGTERM, signal.SIGKILL], ids=lambda sent: sent.name)
 async def test_job_and_claim_move_to_another_node(tmp_path, sent):
     work = Work()
-    # After a crash, the reader stays with the old stream for the hold.
-    settings = '[gateway]\nlame_duck_grace = "0s"\nlame_duck_duration = "1s"\n[links]\nhold = "5s"\n'
+    # The reader must not wait for the hold after a crash.
+    settings = '[gateway]\nlame_duck_grace = "0s"\nlame_duck_duration = "1s"\n[links]\nhold = "10m"\n'
     with cluster(tmp_path, 2, settings) as (n1, n2):
         async with tidings.connect([n1.client, n2.client]) as agent, tidings.connect(n2.client) as boss:
             claim = await agent.claim("desk", ttl=LONG)

@@ -261,7 +261,16 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   #receive(received: nats.Msg): void {
     const { connection } = this.#registry;
     if (received.subject === NOTICES) this.#onNotice(received.json());
-    else if (!this.#end) this.#messages.push(new Message(received, connection), connection.sizeOf(received));
+    else if (this.#end) this.#returnUnread(new Message(received, connection));
+    else this.#messages.push(new Message(received, connection), connection.sizeOf(received));
+  }
+
+  /** Lets a request fail now instead of timing out. */
+  #returnUnread(message: Message): void {
+    const { link } = this.#registry.connection;
+    const inbox = message.inbox;
+    if (!inbox || !this.#subscription || !link.isUp || !("tidings_resume" in (link.client.info ?? {}))) return;
+    link.client.publish(`$TIDINGS.unread.${this.topic}`, `${this.#subscription.getID()} ${inbox}`);
   }
 
   #onNotice(notice: Notice): void {
@@ -298,6 +307,7 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     // A node that resumes the claim does not know of this loss, so it would wait for the release for ever.
     if (this.isResumable && end !== RELEASED) this.#leaveTimer = startTimer(() => this.leave(end), this.#lease.ttl);
     this.#wake?.();
+    for (const message of this.#mailbox?.takeAll() ?? []) this.#returnUnread(message);
     this.#mailbox?.end();
     this.#mailbox = undefined;
     this.#controller?.abort(this.#loss());

@@ -67,6 +67,10 @@ export class Mailbox<T> {
     }
   }
 
+  *takeAll(): Generator<T, void, undefined> {
+    while (this.#oldest) yield this.#remove(this.#oldest);
+  }
+
   /** Readers still get the items that are waiting, and then the end or the error. */
   end(error?: Error): void {
     this.#end ??= { error };

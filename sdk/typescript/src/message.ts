@@ -129,6 +129,11 @@ export class Message extends Envelope {
     return topic !== "" && this.#connection.answerOn.some((prefix) => topic.startsWith(prefix));
   }
 
+  /** @internal The topic on which the publisher waits for an answer, unless this is an assured message. */
+  get inbox(): string | undefined {
+    return this.expectsReply && !this.received.reply?.startsWith(ACK_PREFIX) ? this.received.reply : undefined;
+  }
+
   /** Calls the function in the publisher's OpenTelemetry context, and returns its result. */
   trace<T>(run: () => T): T {
     return inTraceOf(this, run);

@@ -32,6 +32,18 @@ test("a standby follows the holder and gets the messages", async (t) => {
   assert.equal((await asking).text(), "here");
 });
 
+test("a request that the holder has not read fails with its release", async (t) => {
+  const ann = await agentFor(t, n1);
+  const bob = await agentFor(t, n2);
+  const claim = await ann.claim("counter", LONG);
+  const marks = await ann.join("counter-mark");
+  const refused = assert.rejects(bob.ask("counter", "", PATIENCE), { name: "NoRespondersError" });
+  await bob.publish("counter-mark");
+  await marks.receive(PATIENCE);
+  await claim.release();
+  await refused;
+});
+
 test("a released claim is free, and its new holder is known, on any node", async (t) => {
   const ann = await agentFor(t, n1);
   const bob = await agentFor(t, n2);

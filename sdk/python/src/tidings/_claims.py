@@ -189,6 +189,13 @@ class Claim:
             self._on_notice(json.loads(data.decode()))
         elif not self._end:
             self._messages._receive(topic, reply, data, headers)
+        else:
+            self._return_unread(reply)
+
+    def _return_unread(self, reply: str) -> None:
+        """Lets a request fail now instead of timing out. The node does that itself for an assured message."""
+        if reply.startswith(self._connection.answer_on) and "tidings_resume" in self._session.info:
+            self._session.publish(f"$TIDINGS.unread.{self.topic}", "", f"{self._sid} {reply}".encode(), b"")
 
     def _on_notice(self, notice: dict[str, Any]) -> None:
         if notice["event"] == "extended":
@@ -262,6 +269,8 @@ class Claim:
             self._first_notice.set_result(None)
         if messages := vars(self).pop("_messages", None):
             messages._end(None)
+            for message, _ in messages._backlog.items:
+                self._return_unread(message._reply)
         if "_ended" in vars(self):
             self._ended.set()
 

@@ -12,6 +12,8 @@ from ._wire import bytes_from_json, duration, encode
 WAIT_SECONDS = 20
 """The length of one wait on the node. A wait whose caller was cancelled lasts this long at most."""
 RETRY_SECONDS = 0.1
+SILENCE_SECONDS = 2
+"""A reader that has waited this long for a chunk asks whether the job has a newer stream."""
 PASSING_ERRORS = (errors.DisconnectedError, errors.UnavailableError, errors.TimeoutError)
 
 
@@ -75,7 +77,7 @@ class JobReader:
     async def _read(self, reader: StreamReader) -> JobChunk | None:
         """Returns None once the stream gives nothing more."""
         try:
-            chunk = await anext(reader)
+            chunk = await (anext(reader) if reader._chunks else self._next_unless_replaced(reader))
         except StopAsyncIteration:
             self._end = "complete"
         except errors.StreamFailedError as error:
@@ -95,6 +97,25 @@ class JobReader:
         self._offset = reader.offset
         self._reader = None
         return None
+
+    async def _next_unless_replaced(self, reader: StreamReader) -> Chunk:
+        """A stream on a crashed node is aborted only after the hold, but its attempt may have resumed long before."""
+        connection = self._streams.connection
+        while True:
+            try:
+                async with asyncio.timeout(SILENCE_SECONDS) as silence:
+                    return await anext(reader)
+            except TimeoutError:
+                if not silence.expired():
+                    raise
+            try:
+                request = encode({"wait": duration(SILENCE_SECONDS)})
+                latest = await connection.call(f"$TIDINGS.job.stream.{self.id}", request, b"", connection.deadline())
+            except errors.TidingsError:
+                continue
+            if latest.get("stream", reader.id) != reader.id:
+                reader._pages.close()
+                raise errors.UnavailableError(f"the job {self.id} has a newer stream")
 
     async def _ask(self) -> _answers.NextStream:
         """Returns the next stream, or the job if it has ended, or nothing after some time."""

@@ -101,8 +101,8 @@ pub(super) struct Client {
     /// Whether backpressure applies: the client may have to wait before its next operation, because
     /// a mailbox or a publish window is too full.
     pub(super) has_backpressure: bool,
-    /// Whether the client has said that it will resume its work after closing this connection.
-    pub(super) is_moving: bool,
+    /// The `sid` of the subscription with which the client says that it will resume its work on another connection.
+    pub(super) moving: Option<Box<str>>,
     /// Assured messages whose outcomes are pending, each with the subject for the answer.
     pub(super) assured: JoinSet<(Topic, Outcomes)>,
     pub(super) out: Output,
@@ -139,7 +139,7 @@ impl Client {
             senders: Box::default(),
             context: Arc::clone(context),
             has_backpressure: false,
-            is_moving: false,
+            moving: None,
             assured: JoinSet::new(),
             out,
         }
@@ -227,6 +227,14 @@ impl Client {
                 return;
             }
         };
+        // Clients trust that status only if their node has made it, and so has named no sender.
+        if message.is_unread_notice() {
+            if self.inbox_for(&message.topic) == Some(*tag) {
+                let subject = message.headers.get("Nats-Subject").unwrap_or_default();
+                self.report_no_responders(subject, message.topic.clone());
+            }
+            return;
+        }
         let Some(subscription) = self.subscriptions.get_mut(tag) else {
             // The subscription has received its maximum. Another
             // member of its queue group gets the message.

@@ -60,7 +60,7 @@ pub(super) async fn run(
                 | io::ErrorKind::BrokenPipe
         )
     );
-    if !is_closed_by_client || connection.client.is_moving {
+    if !is_closed_by_client || connection.client.moving.is_some() {
         connection.client.session.suspend();
     }
     connection.client.claims.end_all(is_closed_by_client);

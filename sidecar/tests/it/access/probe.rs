@@ -166,18 +166,32 @@ impl Probe {
 
     async fn by_nats(&self, subject: &str, body: &str) -> String {
         let (mut client, _) = connect(self.sidecar.client_addr().unwrap()).await;
-        client
-            .tell("CONNECT {\"verbose\":false,\"headers\":true,\"auth_token\":\"t0ken\"}\r\n")
-            .await;
+        let options = json!({ "verbose": false, "headers": true, "auth_token": "t0ken", "tidings_resume_key": "k".repeat(16) });
+        client.tell(format!("CONNECT {options}\r\n")).await;
         let tokens: Vec<_> = subject.split('.').collect();
         match tokens[1..] {
-            ["gaps" | "senders" | "refusals"]
+            ["gaps" | "senders" | "refusals" | "moving"]
             | ["job", "stops" | "stop_timeout" | "work", ..]
             | ["claim", ..] => client.ask(&format!("SUB {subject} 1\r\n")).await.concat(),
             ["get", ..] => {
                 let request = format!("SUB _INBOX.x 9\r\nPUB {subject} _INBOX.x 0\r\n\r\n");
                 client.ask(&request).await.concat()
             }
+            ["job", "resume", ..] => {
+                client.send(format!("SUB {subject} 1\r\n")).await;
+                client.line().await;
+                // Only a client with the right learns that the job is not running.
+                let answer = client.line().await;
+                if answer.contains("stopped") {
+                    String::new()
+                } else {
+                    answer
+                }
+            }
+            ["unread", ..] => client
+                .ask(&format!("PUB {subject} 10\r\n1 _INBOX.x\r\n"))
+                .await
+                .concat(),
             ["credit", _] => client
                 .ask(&format!("PUB {subject} 0\r\n\r\n"))
                 .await

@@ -9,6 +9,7 @@ mod kept;
 mod messages;
 mod nodes;
 mod ready;
+mod resuming;
 mod stopping_workers;
 mod streams;
 mod top;

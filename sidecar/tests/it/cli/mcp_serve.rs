@@ -199,6 +199,37 @@ async fn agent_returns_after_a_crash_of_its_node_and_learns_of_the_gap() {
 }
 
 #[tokio::test]
+async fn agent_keeps_its_job_and_its_file_through_a_restart_of_its_node() {
+    let user = User::new();
+    let host = |name| Host::start(user.tidings(&["mcp", "serve", "--name", name]), newest());
+    let (bob, carol) = (host("bob").await, host("carol").await);
+    let job = carol
+        .call(
+            "submit_job",
+            json!({ "topic": "mail.bob", "payload": "fix the cart" }),
+        )
+        .await;
+    bob.take_mail().await;
+    let claim = bob.call("claim", json!({ "path": "cart.py" })).await;
+    bob.call("claim", json!({ "path": "done.py" })).await;
+    bob.call("release", json!({ "path": "done.py" })).await;
+
+    user.stop();
+    user.start();
+    assert_eq!(
+        carol.call("claim", json!({ "path": "cart.py" })).await["held"],
+        false
+    );
+    let again = bob.call("claim", json!({ "path": "cart.py" })).await;
+    assert_eq!(
+        (&again["fence"], &again["warning"]),
+        (&claim["fence"], &Value::Null)
+    );
+    bob.call("report_job", json!({ "id": job["id"], "report": "done" }))
+        .await;
+}
+
+#[tokio::test]
 async fn only_permitted_senders_cause_a_notice_which_has_no_content_and_takes_no_job() {
     let user = User::new();
     let identities = ["bob", "boss", "stranger"].map(|name| {

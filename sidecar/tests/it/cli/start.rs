@@ -308,8 +308,14 @@ fn node_that_waits_for_a_tls_handshake_is_recognised() {
 fn stop_says_what_work_it_cuts() {
     let user = User::new();
     user.start();
-    let holder =
-        Running::start(user.tidings(&["claim", "planner", "--ttl=10m", "--server", &user.client]));
+    let holder = Running::start(user.tidings(&[
+        "claim",
+        "planner",
+        "--ttl=10m",
+        "--exit-with-node",
+        "--server",
+        &user.client,
+    ]));
     holder.says("holding");
     let output = said(&mut user.tidings(&["stop"]));
     assert!(

@@ -4,7 +4,8 @@ use serde_json::json;
 use tidings::{Headers, Message, Topic};
 
 use super::{Client, user_inboxes};
-use crate::gateway::protocol::op::{Op, SERVICE_PREFIX};
+use crate::gateway::protocol::client_error::ClientError;
+use crate::gateway::protocol::op::{Op, Publication, SERVICE_PREFIX};
 use crate::gateway::protocol::reply;
 
 impl Client {
@@ -29,6 +30,29 @@ impl Client {
     /// Whether the client's next operation has to wait.
     pub(in crate::gateway) fn must_wait(&self) -> bool {
         self.has_backpressure || self.requests.holds_client() || self.jobs.holds_client()
+    }
+
+    /// Fails a request on this topic that the client has not read. The payload is its `sid` and its reply subject.
+    pub(super) fn return_unread(
+        &self,
+        topic: &str,
+        publication: &Publication<'_>,
+    ) -> Result<(), ClientError> {
+        let parse = || {
+            let (sid, reply_to) = str::from_utf8(publication.payload).ok()?.split_once(' ')?;
+            Some((sid, topic.parse().ok()?, reply_to.parse().ok()?))
+        };
+        let problem =
+            "the payload is the sid and the reply subject of a request, with a space between them";
+        let (sid, topic, reply_to) =
+            parse().ok_or_else(|| ClientError::publish(publication.subject, problem))?;
+        let subscription = self
+            .tags
+            .get(sid)
+            .and_then(|tag| self.subscriptions.get(tag));
+        self.session
+            .return_unread(&topic, reply_to, subscription.map(|one| one.member));
+        Ok(())
     }
 
     /// Answers a request that nobody received, if the client itself waits for the answer.

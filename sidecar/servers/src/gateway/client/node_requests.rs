@@ -178,6 +178,9 @@ impl Client {
         if subject.starts_with(JOB_PREFIX) {
             return self.serve_job_request(publication).map(|()| 0);
         }
+        if let Some(topic) = request.strip_prefix("unread.") {
+            return self.return_unread(topic, publication).map(|()| 0);
+        }
         if request == "token" {
             return self.renew_token(publication).map(|()| 0);
         }

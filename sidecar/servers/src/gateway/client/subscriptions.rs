@@ -34,7 +34,7 @@ impl Client {
             return Ok(());
         }
         if subject == MOVING {
-            self.is_moving = true;
+            self.moving = Some(sid.into());
             return Ok(());
         }
         if subject == GAPS {
@@ -125,6 +125,7 @@ impl Client {
         let senders = std::mem::take(&mut self.senders).into_iter();
         self.senders = senders.filter(|used| **used != *sid).collect();
         self.refusals.take_if(|used| **used == *sid);
+        self.moving.take_if(|used| **used == *sid);
         self.jobs.unsubscribe(sid, max);
         self.unclaim(sid, max);
         if let Some(&tag) = self.tags.get(sid)

@@ -210,7 +210,7 @@ fn holder_kills_its_program_when_its_node_freezes() {
 }
 
 #[test]
-fn holder_moves_on_from_a_draining_node_and_from_a_dead_one() {
+fn holder_begins_anew_on_a_node_that_does_not_know_its_claim() {
     let nodes = [(); 3].map(|()| Node::start(&[]));
     let servers = nodes.each_ref().map(|node| &*node.client).join(",");
     let program = "echo began >&2; exec sleep 120";
@@ -240,7 +240,7 @@ fn holder_that_does_not_wait_fails_after_a_loss_or_without_enough_nodes() {
         claim(&node.client, &[LONG_TTL, "--no-wait", "--run", program]),
         "began",
     );
-    node.running.signal(Signal::TERM);
+    printed(&["claims", "--release", "planner", "--http", &node.http]);
     holder.says("terminated");
     assert_eq!(holder.end().0, Some(1));
 }
@@ -250,8 +250,8 @@ fn holder_with_blocked_output_keeps_listening_to_its_node() {
     let node = Node::start(&[]);
     let holder = started(claim(&node.client, &[LONG_TTL]), "holding");
     node.publish(&["planner", &"x".repeat(100_000), "--count=20"]);
-    node.running.signal(Signal::USR2);
-    holder.says("lost planner: the node is draining");
+    printed(&["claims", "--release", "planner", "--http", &node.http]);
+    holder.says("lost planner: an operator");
     holder.signal(Signal::TERM);
     assert_eq!(holder.end().0, Some(143));
 }

@@ -161,10 +161,13 @@ fn serial_job_keeps_its_key_while_its_program_stops_but_not_for_ever() {
 }
 
 #[test]
-fn stopping_node_lets_the_program_of_a_serial_job_stop_first() {
+fn stopping_node_lets_a_serial_job_that_cannot_resume_stop_first() {
     let node = Node::start(&[]);
     let program = "trap 'sleep 0.5; echo stopped >&2; exit' TERM; echo began >&2; sleep 120 & wait";
-    let worker = Running::start(job(&node, &["work", "a", "--run", program]));
+    let worker = Running::start(job(
+        &node,
+        &["work", "a", "--exit-with-node", "--run", program],
+    ));
     run(&node, &["submit", "a", "x", "--serial=chat"]);
     worker.says("began");
     node.running.signal(Signal::TERM);
@@ -224,13 +227,16 @@ fn submitter_and_worker_outlast_a_crash_of_their_node() {
         &data,
     ];
     let node = Node::of(tidings(&arguments));
-    let program = "[ $TIDINGS_JOB_ATTEMPT != 1 ] || { echo began >&2; sleep 120; }; cat";
-    let worker = Running::start(job(&node, &["work", "a", "--run", program]));
+    let gate = path(&directory, "gate");
+    let program =
+        format!("echo began >&2; timeout 60 sh -c 'until [ -e {gate} ]; do sleep 0.05; done'; cat");
+    let worker = Running::start(job(&node, &["work", "a", "--run", &program]));
     let mut submitter = Running::start(job(&node, &["submit", "a", "survived", "--wait"]));
     submitter.says("waiting for job");
     worker.says("began");
     drop(node);
     let _node = Node::of(tidings(&arguments));
+    std::fs::write(&gate, "").unwrap();
     let result = submitter.stdout();
     assert_eq!(submitter.end().0, Some(0));
     assert_eq!(lines(result), ["survived"]);
