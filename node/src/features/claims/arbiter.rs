@@ -189,6 +189,12 @@ impl Arbiter {
         if let Some(Verdict::Behind(_)) = verdict {
             return Err(ClaimError::Expired);
         }
+        if terms.resumes.is_some() {
+            // A resumption that the agent has left unfinished would keep this one from being reviewed.
+            self.revoke_undecided(name, &ClaimError::Ended, |claim| {
+                (claim.terms.resumes, claim.terms.mark) == (terms.resumes, terms.mark)
+            });
+        }
         let renewer = if options.needs_renewal {
             Renewer::Session(session)
         } else {
@@ -215,6 +221,31 @@ impl Arbiter {
         }
         self.review_soon([name.clone()]);
         Ok(ticket)
+    }
+
+    /// Revokes some of this node's claims in a line, among those without a fencing number.
+    fn revoke_undecided(
+        &mut self,
+        name: &Name,
+        reason: &ClaimError,
+        is_revoked: impl Fn(&LocalClaim) -> bool,
+    ) {
+        let undecided = self
+            .lines
+            .of(name)
+            .iter()
+            .filter_map(|entry| match entry.origin {
+                Origin::Local(session) if entry.ticket.terms.fence.is_none() => {
+                    Some((session, entry.ticket.id))
+                }
+                _ => None,
+            });
+        let revoked: Vec<_> = undecided
+            .filter(|key| is_revoked(&self.claims[key]))
+            .collect();
+        for key in revoked {
+            self.revoke(key, reason.clone());
+        }
     }
 
     pub(super) fn renew(&mut self, session: u64) {
@@ -714,9 +745,20 @@ impl Arbiter {
         ticket.terms.number = self.numbers.next_ticket();
         self.effects
             .push(Effect::Update(key, name.clone(), ticket.terms));
+        let taken = ClaimError::Taken(Some(ticket.claimant()));
         self.set_terms(key, name, ticket);
+        self.outlast_earlier_ticket(key);
         self.drop_replaced(name);
+        // Only the first ticket of this node is reviewed, so those behind it would get no answer.
+        self.revoke_undecided(name, &taken, |claim| {
+            !claim.waits && claim.terms.resumes.is_none()
+        });
         self.review_soon([name.clone()]);
+    }
+
+    /// Renews a resumption. Its agent may have left it unfinished, and have renewed the replaced ticket since.
+    fn outlast_earlier_ticket(&mut self, key: ClaimKey) {
+        self.leases.renew(self.claims[&key].renewer, self.now);
     }
 
     /// The ticket of a node that has just returned may be outdated, so a holder yields only to a verdict.
@@ -769,7 +811,9 @@ impl Arbiter {
         );
         ticket.terms.fence = Some(fence);
         ticket.terms.wait = None;
-        ticket.terms.resumes = None;
+        if ticket.terms.resumes.take().is_some() {
+            self.outlast_earlier_ticket(key);
+        }
         let terms = ticket.terms;
         self.with_quorum
             .extend(terms.needs_quorum().then_some((terms.min_nodes, key)));

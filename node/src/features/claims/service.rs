@@ -132,7 +132,7 @@ impl Claims {
             let may_stay = options.mark.is_some() || options.is_for_job;
             state
                 .phase
-                .refusal(name, may_stay, false)
+                .refusal(name, may_stay, options.resumes.is_some())
                 .map_or(Ok(()), Err)?;
             let profile = state.arbiter.enter(key, name, agent, options)?.profile();
             if let Err(error) =
@@ -259,7 +259,9 @@ impl Claims {
         self.change(|state| {
             state.phase = state.phase.max(phase);
             state.arbiter.revoke_all(None, |name, terms| {
-                phase.refusal(name, terms.mark.is_some(), terms.is_resumable())
+                // A refusal would end the claim of an agent that is resuming it, although it can try another node.
+                let may_go_on = terms.is_resumable() || terms.resumes.is_some();
+                phase.refusal(name, terms.mark.is_some(), may_go_on)
             });
         });
     }

@@ -208,9 +208,17 @@ impl LocalWorkers {
     /// Lets the resumable attempts of one session, or of all, wait for their agents.
     pub(super) fn suspend(&mut self, session: Option<u64>, now: Instant) {
         for ticket in select(&self.attempts, |attempt| {
-            attempt.is_resumable() && session.is_none_or(|session| session == attempt.session)
+            attempt.mark.is_some()
+                && attempt.is_taken
+                && session.is_none_or(|session| session == attempt.session)
         }) {
             self.stop(ticket, StopReason::Ended, Outcome::Lost, now);
+            // The agent may not have heard of an earlier stop, so a serial attempt has to keep its key.
+            if let Some(attempt) = self.attempts.get_mut(&ticket)
+                && let Some((_, outcome)) = &mut attempt.stopping
+            {
+                *outcome = Outcome::Lost;
+            }
             self.end_stop(ticket, now);
         }
     }
@@ -250,11 +258,10 @@ impl LocalWorkers {
         }
         // This node may not have noticed yet that the agent's last connection has ended.
         if let Some(former) = self.by_job.get(&id).map(|ticket| &self.attempts[ticket]) {
-            let is_same = former.mark == Some(resumed.mark) && former.number() == number;
-            if !is_same || former.stop.set(StopReason::Superseded).is_err() {
+            if !former.is(number, resumed.mark) || former.stop.initialized() {
                 return Err(*former.stop.get().unwrap_or(&StopReason::Superseded));
             }
-            self.outputs.end(id, &Outcome::Lost);
+            self.forget_moved(id, now);
         }
         let mut attempt = Attempt {
             worker: resumed.worker,
@@ -272,6 +279,14 @@ impl LocalWorkers {
         self.reports.extend(attempt.announce(now));
         let ticket = self.insert(attempt);
         Ok(self.hand_out(ticket, resumed.task.message(resumed.spec)))
+    }
+
+    /// Takes an attempt from the session that its agent has left. It counts as lost, so that no scheduler ends it.
+    fn forget_moved(&mut self, id: JobId, now: Instant) {
+        if let Some(&ticket) = self.by_job.get(&id) {
+            self.stop(ticket, StopReason::Superseded, Outcome::Lost, now);
+            self.end_stop(ticket, now);
+        }
     }
 
     fn insert(&mut self, attempt: Attempt) -> Ticket {
@@ -375,6 +390,10 @@ impl LocalWorkers {
         let attempt = self.attempts.remove(&ticket).ok_or(StopReason::Ended)?;
         let stopped = attempt.stop.get().copied();
         if stopped.is_none() {
+            if let Some(mark) = attempt.mark.filter(|_| attempt.announce_at.is_some()) {
+                self.outcomes
+                    .announce(attempt.id, (attempt.number(), mark), outcome.clone(), now);
+            }
             self.report(attempt.id, attempt.schedulers, outcome, now);
         }
         if let Some(worker) = attempt.worker {
@@ -444,6 +463,9 @@ impl LocalWorkers {
     pub(super) fn tick(&mut self, now: Instant) {
         self.outcomes.forget_old(now);
         self.outputs.tick(now);
+        let announcements = self.outcomes.announcements(now);
+        self.reports
+            .extend(announcements.map(|report| (None, report)));
         for ticket in select(&self.attempts, |attempt| attempt.is_late(now)) {
             let error = StopReason::Deadline.to_string();
             self.stop(ticket, StopReason::Deadline, Outcome::Failed(error), now);
@@ -512,10 +534,25 @@ impl LocalWorkers {
             }
             Order::Claim(id, number) => {
                 if self.adopt(from, id, number) {
-                    self.send(from, Report::Running(id, number, None));
+                    let mark = self.attempts[&self.by_job[&id]].mark;
+                    self.send(from, Report::running(id, number, None, mark));
                 } else {
-                    let outcome = self.outcomes.answer_claim(from, id, number);
+                    let outcome = self.outcomes.answer_claim(from, id, number, now);
                     self.send(from, Report::Ended(id, number, outcome));
+                }
+            }
+            Order::Moved(id, number, mark) => {
+                match self.by_job.get(&id).map(|ticket| &self.attempts[ticket]) {
+                    Some(attempt) if !attempt.is(number, mark) => {
+                        self.receive(from, Order::Stop(id, StopReason::Superseded), now)
+                    }
+                    // An attempt that is not claimed yet has come back here since the order was sent.
+                    Some(attempt)
+                        if attempt.announce_at.is_none() && attempt.stopping.is_none() =>
+                    {
+                        self.forget_moved(id, now)
+                    }
+                    _ => {}
                 }
             }
             Order::Stop(id, reason) => {

@@ -48,6 +48,8 @@ pub(crate) enum Order {
     Settled(JobId, u32),
     /// An offer of a job that has crashed workers, and must not run beside others.
     OfferAlone(Box<Offer>),
+    /// The agent with this mark has resumed this attempt on another node. The node treats it as lost.
+    Moved(JobId, u32, Mark),
 }
 
 /// A job for a worker.
@@ -76,6 +78,10 @@ pub(crate) enum Report {
     JoinedWithMark(WorkerNumber, WorkerProfile, Mark),
     /// The agent with this mark has resumed this attempt here. It is repeated until the job's owner claims the attempt.
     Resumed(JobId, u32, Mark),
+    /// Like `Resumed`, for an attempt that has ended here before its owner has claimed it.
+    ResumedAndEnded(JobId, u32, Mark),
+    /// Like `Running`, for an attempt that its agent can resume. An owner that has given it up lacks the mark.
+    RunningWithMark(JobId, u32, Option<String>, Mark),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -284,11 +290,26 @@ impl Report {
         }
     }
 
+    pub(super) fn running(
+        id: JobId,
+        number: u32,
+        progress: Option<String>,
+        mark: Option<Mark>,
+    ) -> Self {
+        match mark {
+            Some(mark) => Self::RunningWithMark(id, number, progress, mark),
+            None => Self::Running(id, number, progress),
+        }
+    }
+
     /// Returns the report as a peer understands it whose version is below [`RESUME_VERSION`].
     pub(super) fn without_marks(self) -> Option<Self> {
         match self {
             Self::JoinedWithMark(number, profile, _) => Some(Self::Joined(number, profile)),
-            Self::Resumed(..) => None,
+            Self::RunningWithMark(id, number, progress, _) => {
+                Some(Self::Running(id, number, progress))
+            }
+            Self::Resumed(..) | Self::ResumedAndEnded(..) => None,
             report => Some(report),
         }
     }

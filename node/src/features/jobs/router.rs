@@ -19,6 +19,7 @@ use tracing::warn;
 
 use self::end::End;
 use super::channel::UNSENT_BYTES_MAX;
+use super::info::StopReason;
 use super::local_workers::LocalWorkers;
 use super::protocol::{Answer, JobMessage, Order, Query, RESUME_VERSION};
 use super::scheduler::{Input, Output};
@@ -384,7 +385,12 @@ impl State {
         if end.peer.is_none() {
             return self.deliver(node, messages, 0);
         }
-        for message in messages {
+        for mut message in messages {
+            if let JobMessage::Order(Order::Moved(id, ..)) = message
+                && self.workers.without_marks.contains(node)
+            {
+                message = Order::Stop(id, StopReason::Superseded).into();
+            }
             end.channel.push(&message);
             if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
                 warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");

@@ -78,6 +78,10 @@ impl Attempt {
         self.schedulers.last().map_or(1, |(_, number)| *number)
     }
 
+    pub(super) fn is(&self, number: u32, mark: Mark) -> bool {
+        self.mark == Some(mark) && self.number() == number
+    }
+
     /// Whether it goes on if its session is suspended, or this node ends.
     pub(super) fn is_resumable(&self) -> bool {
         self.mark.is_some() && self.is_taken && !self.stop.initialized()
@@ -114,12 +118,12 @@ impl Attempt {
             wanted(node) && self.announce_at.is_none()
         });
         schedulers.map(|(node, number)| {
-            let report = Report::Running(self.id, *number, self.progress.clone());
+            let report = Report::running(self.id, *number, self.progress.clone(), self.mark);
             (Some(node.clone()), report)
         })
     }
 }
 
-const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
+pub(super) const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
 /// The default stop timeout. With an SDK's grace period, it fits into the 30 s that Kubernetes allows after SIGTERM.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(20);

@@ -4,8 +4,10 @@ use std::time::Duration;
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
+use super::attempt::ANNOUNCE_AGAIN;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::protocol::{Outcome, Report};
+use crate::features::resume_key::{EXCLUSIVE_WAIT, Mark};
 
 /// The outcomes that no scheduler has stored yet. Beyond [`BYTES_MAX`] or [`KEPT`], the oldest is
 /// forgotten, and its job runs again.
@@ -16,6 +18,17 @@ pub(crate) struct Outcomes {
     bytes: usize,
     /// The unknown attempts that this node has called lost, each with the scheduler that has claimed it.
     denied: BTreeMap<(JobId, u32), NodeId>,
+    /// The resumed attempts that have ended before their owners knew this node. Beyond [`UNCLAIMED_MAX`], a further
+    /// outcome reaches only the holder that has supplied the job's record.
+    unclaimed: BTreeMap<(JobId, u32), Unclaimed>,
+}
+
+#[derive(Debug)]
+struct Unclaimed {
+    mark: Mark,
+    outcome: Outcome,
+    since: Instant,
+    announce_at: Instant,
 }
 
 #[derive(Debug)]
@@ -44,6 +57,37 @@ impl Outcomes {
         self.by_job.insert(id, retained);
         self.by_age.insert((since, id));
         self.forget_old(since);
+    }
+
+    /// Keeps the outcome of a resumed attempt until its owner claims it, or no longer waits for the agent.
+    pub(super) fn announce(
+        &mut self,
+        id: JobId,
+        (attempt, mark): (u32, Mark),
+        outcome: Outcome,
+        now: Instant,
+    ) {
+        if outcome.is_retained() && self.unclaimed.len() < UNCLAIMED_MAX {
+            let unclaimed = Unclaimed {
+                mark,
+                outcome,
+                since: now,
+                announce_at: now,
+            };
+            self.unclaimed.insert((id, attempt), unclaimed);
+        }
+    }
+
+    /// Returns the reports of unclaimed outcomes that are due.
+    pub(super) fn announcements(&mut self, now: Instant) -> impl Iterator<Item = Report> {
+        self.unclaimed
+            .retain(|_, unclaimed| now < unclaimed.since + EXCLUSIVE_WAIT);
+        let all = self.unclaimed.iter_mut();
+        all.filter(move |(_, unclaimed)| unclaimed.announce_at <= now)
+            .map(move |((id, attempt), unclaimed)| {
+                unclaimed.announce_at = now + ANNOUNCE_AGAIN;
+                Report::ResumedAndEnded(*id, *attempt, unclaimed.mark)
+            })
     }
 
     /// Records that a scheduler no longer needs an outcome. Any holder stores a result, but only the
@@ -79,7 +123,23 @@ impl Outcomes {
     }
 
     /// Returns the outcome of an attempt that is not running here.
-    pub(super) fn answer_claim(&mut self, scheduler: &NodeId, id: JobId, attempt: u32) -> Outcome {
+    pub(super) fn answer_claim(
+        &mut self,
+        scheduler: &NodeId,
+        id: JobId,
+        attempt: u32,
+        now: Instant,
+    ) -> Outcome {
+        if let Some(unclaimed) = self.unclaimed.remove(&(id, attempt))
+            && self.result(id).is_none()
+        {
+            self.retain(
+                id,
+                vec![(scheduler.clone(), attempt)],
+                unclaimed.outcome,
+                now,
+            );
+        }
         self.of(id, attempt).unwrap_or_else(|| {
             if self.denied.len() >= DENIED_MAX {
                 self.denied.pop_first();
@@ -147,4 +207,5 @@ impl Retained {
 
 const BYTES_MAX: usize = 128 << 20;
 const DENIED_MAX: usize = 4_096;
+const UNCLAIMED_MAX: usize = 1_024;
 const KEPT: Duration = Duration::from_secs(86_400);

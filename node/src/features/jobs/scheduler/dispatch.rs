@@ -270,13 +270,22 @@ impl Dispatch {
             }
             Report::Invite(worker) => self.matcher.invite(node, worker),
             Report::Running(id, number, progress) => {
-                if !self.attempts.confirm(node, id, progress.as_deref())
-                    && !self.stops.has(node, id, number)
-                {
-                    self.adopt(ledger, (node, id, number), None)?;
-                }
+                self.confirm(ledger, (node, id, number), progress, None)?
+            }
+            Report::RunningWithMark(id, number, progress, mark) => {
+                self.confirm(ledger, (node, id, number), progress, Some(mark))?
             }
             Report::Resumed(id, number, mark) => self.resume(ledger, (node, id, number), mark)?,
+            Report::ResumedAndEnded(id, number, mark) => match ledger.tables.row(id)? {
+                Some(row) if row.is_owned && row.record.is_resumable_by(number, mark) => {
+                    self.resume(ledger, (node, id, number), mark)?
+                }
+                Some(row) if row.is_owned => {
+                    self.stops.end_on_all_nodes(&mut self.serial, id, number);
+                    ledger.send(node, Order::Claim(id, number));
+                }
+                _ => {}
+            },
             Report::Ended(id, number, Outcome::Lost) => {
                 self.stops.lose((node, id, number), None, ledger.moment.now);
                 self.lose(ledger, (node, id, number), Duration::ZERO)?;
@@ -298,6 +307,21 @@ impl Dispatch {
             }
         }
         Ok(())
+    }
+
+    /// Handles the report that an attempt is running.
+    fn confirm(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        (node, id, number): (&NodeId, JobId, u32),
+        progress: Option<String>,
+        mark: Option<Mark>,
+    ) -> Result<()> {
+        if self.attempts.confirm(node, id, progress.as_deref()) || self.stops.has(node, id, number)
+        {
+            return Ok(());
+        }
+        self.adopt(ledger, (node, id, number), mark)
     }
 
     /// Follows an attempt to the node on which its agent has resumed it.
@@ -325,7 +349,7 @@ impl Dispatch {
             return Ok(());
         }
         // That node may not have noticed yet that the agent has gone.
-        ledger.send(&former, Order::Stop(id, StopReason::Superseded));
+        ledger.send(&former, Order::Moved(id, number, mark));
         self.take_attempt(&former, id);
         ledger.decide(Some(old), new)
     }
@@ -349,7 +373,21 @@ impl Dispatch {
             new.record.set_mark(mark);
             return ledger.decide(Some(old), new);
         }
-        if old.is_owned || state.has_ended() {
+        if let Some(mark) = mark
+            && old.is_owned
+            && old.record.is_resumable_by(number, mark)
+        {
+            // Two nodes have had the attempt, and the agent can be only on one that has not lost it.
+            let known = old.record.status.running_on();
+            if known.is_some_and(|known| self.attempts.suspended_until(known, id).is_some()) {
+                return self.resume(ledger, (node, id, number), mark);
+            }
+            ledger.send(node, Order::Moved(id, number, mark));
+        } else if old.is_owned || state.has_ended() {
+            if mark.is_some() {
+                // After a resumption, the node reports the end only to schedulers that have claimed the attempt.
+                ledger.send(node, Order::Claim(id, number));
+            }
             let reason = stop_reason(Some(&old));
             self.stops.begin(
                 ledger,
@@ -442,6 +480,10 @@ impl Dispatch {
         match new.filter(|new| new.record.status.running_on() == Some(node)) {
             Some(new) if new.is_owned => return,
             Some(_) => {}
+            // Another owner has followed the agent to its new node.
+            None if old.mark().zip(new).is_some_and(|(mark, new)| {
+                new.record.is_resumable_by(old.status.attempt, mark)
+            }) => {}
             None => {
                 let attempt = (node, old.status.attempt);
                 self.stops

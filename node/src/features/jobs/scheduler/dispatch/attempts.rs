@@ -128,7 +128,7 @@ impl Attempts {
     pub(super) fn end_claim(&mut self, node: &NodeId, report: &Report) {
         match report {
             Report::Ended(_, _, Outcome::Declined | Outcome::Forbidden) => {}
-            Report::Ended(id, ..) | Report::Running(id, ..) => {
+            Report::Ended(id, ..) | Report::Running(id, ..) | Report::RunningWithMark(id, ..) => {
                 self.claimed.remove(&(node.clone(), *id));
             }
             _ => {}

@@ -82,6 +82,16 @@ impl Stops {
         }
     }
 
+    /// Frees the key of an attempt that its agent has ended, whichever nodes have had it before.
+    pub(super) fn end_on_all_nodes(&mut self, serial: &mut Serial, id: JobId, attempt: u32) {
+        let ended = self
+            .0
+            .extract_if(.., |(_, job), stop| *job == id && stop.attempt == attempt);
+        for (_, stop) in ended {
+            serial.end_stop(stop.line, stop.place);
+        }
+    }
+
     /// Records that no node has an attempt. It holds its key until this time, or else for its whole wait.
     pub(super) fn lose(
         &mut self,
