@@ -15,6 +15,8 @@ pub(crate) mod kept;
 pub mod replica;
 /// Requests, and how they end.
 pub mod request;
+pub(crate) mod resuming;
+pub(crate) mod resuming_worker;
 pub(crate) mod schedules;
 /// Sessions that answer requests.
 pub mod server;

@@ -25,6 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::clients::agent::Agent;
 use crate::clients::replica;
+use crate::clients::resuming::OpenNodes;
 use crate::clients::server::Server;
 use crate::host::disk::SimDisk;
 use crate::host::sim_net::SimNet;
@@ -100,6 +101,7 @@ pub struct Environment {
     pub journal: Journal,
     /// The time when the simulation began.
     pub began: Instant,
+    pub(crate) open_nodes: OpenNodes,
 }
 
 impl Environment {
@@ -232,6 +234,9 @@ impl Host {
         let (_, watch) = node.watch();
         tasks.spawn(record_watch(watch, host, env.journal.clone()));
         let expires = good_for.map(|good_for| Instant::now() + good_for);
+        env.open_nodes
+            .lock()
+            .insert(host, (node.clone(), tasks.clone()));
         self.instance = Some(NodeInstance {
             node,
             agents: BTreeMap::new(),
@@ -251,6 +256,7 @@ impl Host {
             return;
         };
         env.network.unplug(self.number);
+        env.open_nodes.lock().remove(&self.number);
         self.disk.iter().for_each(SimDisk::crash);
         env.journal
             .record(TraceEvent::Crashed { host: self.number });
@@ -266,6 +272,7 @@ impl Host {
         // Resume it first, because a frozen node cannot leave.
         instance.tasks.gate.open();
         let host = self.number;
+        env.open_nodes.lock().remove(&host);
         env.journal.record(TraceEvent::Leaving { host });
         let network = env.network.clone();
         let journal = env.plan.has_jobs().then(|| env.journal.clone());

@@ -8,6 +8,7 @@ pub mod draw;
 /// The events of a plan.
 pub mod event;
 pub mod job_event;
+pub mod resuming;
 pub mod stream_event;
 
 use std::time::Duration;
@@ -311,6 +312,12 @@ impl Plan {
         events.any(|timed| matches!(timed.event, PlanEvent::Claim(_)))
     }
 
+    /// Returns whether any of its workers resumes its jobs.
+    pub fn has_resuming_workers(&self) -> bool {
+        let mut events = self.event.iter();
+        events.any(|timed| matches!(&timed.event, PlanEvent::Work(worker) if worker.resumes()))
+    }
+
     /// Returns whether it writes any stream.
     pub fn has_streams(&self) -> bool {
         let mut events = self.event.iter();
@@ -388,6 +395,7 @@ mod tests {
     fn a_drawn_plan_survives_being_written_and_read() {
         for seed in 0..50 {
             let plan = draw::with_claims(draw::with_serial_jobs(draw::plan(seed, 7)));
+            let plan = draw::with_resuming_agents(plan);
             assert_eq!(Plan::parse(&plan.to_toml()).unwrap(), plan, "seed {seed}");
         }
     }

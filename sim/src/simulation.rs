@@ -34,6 +34,7 @@ use crate::byzantine::ByzantineHost;
 use crate::clients::agent::Agent;
 use crate::clients::claims::Claimants;
 use crate::clients::jobs::Workers;
+use crate::clients::resuming::Dialer;
 use crate::host::sim_net::SimNet;
 use crate::host::{Environment, Host};
 use crate::journal::reported_violations::ReportedViolation;
@@ -44,6 +45,7 @@ use crate::oracle::cluster::detection;
 use crate::oracle::cluster::views::{Expected, compare_topic_records};
 use crate::plan::Plan;
 use crate::plan::event::PlanEvent;
+use crate::plan::resuming::Move;
 use crate::task_group::TaskGroup;
 use crate::{log, name, oracle, seed};
 
@@ -67,6 +69,8 @@ pub struct Simulation {
     byzantine_hosts: Vec<ByzantineHost>,
     workers: Workers,
     claimants: Claimants,
+    /// The number of agents so far that outlive their nodes.
+    resuming_agents: u64,
     pub(crate) situations: SituationCounts,
     pub(crate) random: ChaCha8Rng,
     /// The time when each host publishes next.
@@ -143,6 +147,7 @@ impl Simulation {
                 .collect(),
             workers: Workers::default(),
             claimants: Claimants::default(),
+            resuming_agents: 0,
             byzantine_hosts: Vec::new(),
             random: seed::stream(seed, "world", &[]),
             next_publish: vec![began; nodes],
@@ -156,6 +161,7 @@ impl Simulation {
                 plan,
                 journal,
                 began,
+                open_nodes: Arc::default(),
             },
             _driving: token.drop_guard(),
         })
@@ -388,6 +394,13 @@ impl Simulation {
         }
         self.restore_agents(host);
         Ok(())
+    }
+
+    /// Returns the dialer of a new agent that resumes its work.
+    fn dialer(&mut self, host: usize, moves: &[Move], closing: &CancellationToken) -> Dialer {
+        self.resuming_agents += 1;
+        let agent = (host, self.resuming_agents);
+        Dialer::new(&self.env.open_nodes, agent, moves, closing)
     }
 
     /// Passes the counters of all nodes, and the peers that they blame, to the oracles.

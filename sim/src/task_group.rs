@@ -98,7 +98,7 @@ impl Gate {
     }
 
     /// Wraps a task, so that the gate can pause it.
-    pub fn guard<F: Future + Send + 'static>(&self, task: F) -> PausableTask<F> {
+    pub fn guard<F: Future>(&self, task: F) -> PausableTask<F> {
         PausableTask {
             gate: self.clone(),
             task: Box::pin(task),

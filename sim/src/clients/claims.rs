@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use tidings::claims::{Claim, ClaimError};
-use tidings::{Inbox, Message, Node, Session};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tidings::{Inbox, Message, Node, ResumeKey, Session};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::clients::resuming::{Connection, Dialer};
 use crate::clients::session::open_unrecorded;
 use crate::journal::claim_event::ClaimEvent;
 use crate::journal::{Journal, TraceEvent};
-use crate::plan;
 use crate::plan::claimant::{AfterHold, ClaimantPlan};
+use crate::{name, plan};
 
 /// The longest wait for a holder's reply.
 pub(crate) const REPLY_WAIT: Duration = Duration::from_secs(1);
@@ -25,16 +26,24 @@ pub(crate) struct Claimants {
 }
 
 pub(crate) struct Claimant {
-    pub(crate) node: Node,
     pub(crate) plan: ClaimantPlan,
     pub(crate) journal: Journal,
     pub(crate) closing: CancellationToken,
 }
 
+/// A claim as its holder knows it, through all its sessions.
+struct Tenure {
+    /// The number that the claim had in the last session that has held it.
+    number: u64,
+    fence: u64,
+    safe_until: Instant,
+    hold_until: Option<Instant>,
+}
+
 impl Claimant {
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self, node: Node) {
         for _ in 0..self.plan.times {
-            if self.closing.is_cancelled() || self.claim().await.is_none() {
+            if self.closing.is_cancelled() || self.claim(&node).await.is_none() {
                 return;
             }
             sleep(Duration::from_millis(self.plan.pause_ms)).await;
@@ -42,16 +51,19 @@ impl Claimant {
     }
 
     /// Makes one claim in a new session. Returns none if the node has begun to leave.
-    async fn claim(&self) -> Option<()> {
+    async fn claim(&self, node: &Node) -> Option<()> {
         let number = self
             .journal
             .truth(|truth| truth.run(self.plan.host).map(|_| truth.step))?;
-        let (session, mut inbox) = open_unrecorded(&self.node)?;
+        let (session, mut inbox) = open_unrecorded(node)?;
         let options = self.plan.options().expect("a plan's options were checked");
         self.record(number, ClaimEvent::Entered(self.plan.clone()));
         match session.stand_by(&plan::topic(&self.plan.topic), options) {
             Err(error) => self.record_loss(number, &error),
-            Ok(mut claim) => match self.hold(number, &mut claim, &session, &mut inbox).await {
+            Ok(mut claim) => match self
+                .hold(number, &mut claim, (&session, &mut inbox), &mut None)
+                .await
+            {
                 Ok(()) if self.plan.then == AfterHold::Disconnect => {
                     self.record(number, ClaimEvent::FellSilent);
                     claim.abandon();
@@ -70,18 +82,121 @@ impl Claimant {
         Some(())
     }
 
-    /// Waits for the claim, and holds it for the planned time.
-    async fn hold(
+    /// Like [`run`](Self::run), for a claimant that outlives its sessions.
+    pub(crate) async fn run_resuming(self, mut dialer: Dialer) {
+        for _ in 0..self.plan.times {
+            if self.closing.is_cancelled() {
+                return;
+            }
+            let key = dialer.key();
+            let mut tenure = None;
+            while self.claim_in_session(&mut dialer, key, &mut tenure).await {}
+            sleep(Duration::from_millis(self.plan.pause_ms)).await;
+        }
+    }
+
+    /// Makes or resumes a claim in a new session. Returns whether another session has to resume it.
+    async fn claim_in_session(
+        &self,
+        dialer: &mut Dialer,
+        key: ResumeKey,
+        tenure: &mut Option<Tenure>,
+    ) -> bool {
+        let mut connection = dialer.connect(name::replica_scope()).await;
+        let number = self.journal.truth(|truth| truth.step);
+        let plan = ClaimantPlan {
+            host: connection.host,
+            ..self.plan.clone()
+        };
+        let mut options = plan.options().expect("a plan's options were checked");
+        options.resumes = tenure.as_ref().map(|tenure| tenure.fence);
+        let event = match tenure {
+            Some(tenure) => ClaimEvent::Resuming {
+                plan,
+                earlier: tenure.number,
+                has_key: key == dialer.key(),
+            },
+            None => ClaimEvent::Entered(plan),
+        };
+        self.record(number, event);
+        let Connection {
+            session,
+            inbox,
+            stay,
+            ..
+        } = &mut connection;
+        let mut claim = match session.stand_by(&plan::topic(&self.plan.topic), options) {
+            Ok(claim) => claim,
+            Err(error) => {
+                self.record_loss(number, &error);
+                self.record(number, ClaimEvent::Released);
+                return false;
+            }
+        };
+        // A standby would lose its place, so it moves only when its node ends.
+        let mut ending = Some(Ok(()));
+        if tenure.is_none() {
+            let waiting = self.wait(number, &mut claim, session);
+            ending = stay.run(false, waiting).await;
+        }
+        if ending == Some(Ok(())) {
+            let holding = self.hold(number, &mut claim, (session, inbox), tenure);
+            ending = stay.run(true, holding).await;
+        }
+        match ending {
+            Some(Ok(())) if self.plan.then != AfterHold::Disconnect => {}
+            Some(Ok(())) => {
+                self.record(number, ClaimEvent::FellSilent);
+                session.suspend();
+                return false;
+            }
+            Some(Err(error)) if error != ClaimError::Ended => {
+                self.record_loss(number, &error);
+                let stop = Duration::from_millis(self.plan.stop_ms) * u32::from(tenure.is_some());
+                stay.run(false, ignore_requests(inbox, stop)).await;
+            }
+            Some(Err(_)) | None => {
+                self.record(number, ClaimEvent::FellSilent);
+                dialer.leave(connection, claim);
+                return tenure.is_some();
+            }
+        }
+        self.record(number, ClaimEvent::Released);
+        false
+    }
+
+    /// Renews a claim until it is granted.
+    async fn wait(
         &self,
         number: u64,
         claim: &mut Claim,
         session: &Session,
-        inbox: &mut Inbox,
     ) -> Result<(), ClaimError> {
-        let mut hold_until = None;
+        loop {
+            session.renew_claims();
+            if claim.check()?.is_some() {
+                return Ok(());
+            }
+            self.record(number, ClaimEvent::Renewed);
+            let _ = timeout(self.plan.ttl() / 5, claim.changed()).await;
+        }
+    }
+
+    /// Waits for the claim, and holds it for the planned time, or not at all if it was resumed too late.
+    async fn hold(
+        &self,
+        number: u64,
+        claim: &mut Claim,
+        (session, inbox): (&Session, &mut Inbox),
+        tenure: &mut Option<Tenure>,
+    ) -> Result<(), ClaimError> {
         let mut must_check = true;
         loop {
-            let was_held = claim.member().is_some();
+            let was_held = tenure.as_ref().is_some_and(|held| held.number == number);
+            // A gateway closes the connection when its node stops.
+            if !self.plan.moves.is_empty() && session.has_ended() {
+                return Err(ClaimError::Ended);
+            }
             if self.plan.is_remote {
                 session.renew_claims();
             }
@@ -93,7 +208,22 @@ impl Claimant {
             let now = Instant::now();
             if claim.member().is_some() && !was_held {
                 self.record(number, ClaimEvent::Held(claim.fence()));
-                hold_until = self.plan.hold_ms.map(|ms| now + Duration::from_millis(ms));
+                if tenure.as_ref().is_some_and(|held| held.safe_until <= now) {
+                    return Ok(());
+                }
+                tenure.get_or_insert(Tenure {
+                    number,
+                    fence: claim.fence(),
+                    safe_until: now,
+                    hold_until: self.plan.hold_ms.map(|ms| now + Duration::from_millis(ms)),
+                });
+            }
+            let mut hold_until = None;
+            if let Some(tenure) = tenure.as_mut().filter(|_| claim.member().is_some()) {
+                tenure.number = number;
+                tenure.safe_until = now + self.plan.ttl();
+                hold_until = tenure.hold_until;
+                tenure.hold_until.take_if(|until| *until <= now);
             }
             if hold_until.take_if(|until| *until <= now).is_some() && !self.closing.is_cancelled() {
                 if self.plan.then != AfterHold::Freeze {
@@ -130,7 +260,7 @@ impl Claimant {
 }
 
 /// Discards requests for some time. The run may end meanwhile, and all mailboxes must then be empty.
-async fn ignore_requests(inbox: &mut Inbox, time: Duration) {
+pub(super) async fn ignore_requests(inbox: &mut Inbox, time: Duration) {
     let until = Instant::now() + time;
     while let Ok(Ok(_)) = timeout_at(until, inbox.recv()).await {}
     sleep_until(until).await;

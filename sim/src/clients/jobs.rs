@@ -5,21 +5,19 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use tidings::jobs::{
-    Due, Job, JobFilter, JobId, JobInfo, JobOptions, JobState, StopReason, SubmitOptions,
-};
+use tidings::jobs::{Due, Job, JobFilter, JobId, JobInfo, JobOptions, JobState, SubmitOptions};
 use tidings::{Inbox, Message, Node, Session, SessionOptions};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::journal::job_event::{Change, Description, JobEvent, Stop};
+use crate::journal::job_event::{Change, Description, JobEvent};
 use crate::journal::{Journal, LinkEnd, TraceEvent};
 use crate::plan::job_event::{Act, POSTPONEMENT, Submission, WorkerPlan};
 use crate::task_group::TaskGroup;
 use crate::{name, plan};
 
 /// The time between two progress reports of a run.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two looks at the peers that a node reaches.
 const REACH_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that a node gets to hand its jobs over before it leaves.
@@ -126,30 +124,12 @@ impl JobClients {
     }
 
     fn begin(&self, worker: u64, job: Job) {
-        let Ok(script) = serde_json::from_slice::<Script>(&job.message().payload) else {
-            let text = format!("jobs: job {} has a payload that nobody submitted", job.id());
-            return self.journal.record_violation(text);
-        };
-        let sender = job.message().sender().and_then(|sender| {
-            let submitter = sender.agent.as_ref()?.as_str().parse().ok()?;
-            Some((name::host(&sender.node)?, submitter))
-        });
-        let run = self.step();
-        self.record(JobEvent::Began {
-            run,
-            worker,
-            job: script.job,
-            id: job.id(),
-            attempt: job.attempt(),
-            sender,
-        });
-        self.tasks.spawn(self.clone().run(run, job, script));
+        if let Some((run, work, act)) = record_beginning(&self.journal, worker, &job) {
+            self.tasks.spawn(self.clone().run(run, job, work, act));
+        }
     }
 
-    async fn run(self, run: u64, job: Job, script: Script) {
-        let act = script.acts.get(job.attempt() as usize - 1);
-        let act = act.copied().unwrap_or(Act::Finish);
-        let work = Duration::from_millis(script.work_ms);
+    async fn run(self, run: u64, job: Job, work: Duration, act: Act) {
         let mut last_sign = Instant::now();
         let working = async {
             let until = Instant::now() + work;
@@ -174,12 +154,7 @@ impl JobClients {
             Err(reason) => {
                 self.record(JobEvent::Stopped {
                     run,
-                    reason: match reason {
-                        StopReason::Cancelled => Stop::Cancelled,
-                        StopReason::Deadline => Stop::Deadline,
-                        StopReason::Ended => Stop::Ended,
-                        _ => Stop::Superseded,
-                    },
+                    reason: reason.into(),
                     silent_ms: last_sign.elapsed().as_millis() as u64,
                 });
                 // A real worker also takes a moment to stop, and its slot is not free until then.
@@ -313,8 +288,38 @@ impl JobClients {
     }
 }
 
+/// Records that a worker has got a job. Returns the number of the run, the time that it takes, and its end.
+pub(super) fn record_beginning(
+    journal: &Journal,
+    worker: u64,
+    job: &Job,
+) -> Option<(u64, Duration, Act)> {
+    let Ok(script) = serde_json::from_slice::<Script>(&job.message().payload) else {
+        let text = format!("jobs: job {} has a payload that nobody submitted", job.id());
+        journal.record_violation(text);
+        return None;
+    };
+    let sender = job.message().sender().and_then(|sender| {
+        let submitter = sender.agent.as_ref()?.as_str().parse().ok()?;
+        Some((name::host(&sender.node)?, submitter))
+    });
+    let run = journal.truth(|truth| truth.step);
+    let event = JobEvent::Began {
+        run,
+        worker,
+        job: script.job,
+        id: job.id(),
+        attempt: job.attempt(),
+        sender,
+    };
+    journal.record(TraceEvent::Job { event });
+    let act = script.acts.get(job.attempt() as usize - 1);
+    let work = Duration::from_millis(script.work_ms);
+    Some((run, work, act.copied().unwrap_or(Act::Finish)))
+}
+
 /// Ends an attempt, and returns whether the node has accepted that. A result names its run.
-fn answer(job: Job, act: Act, run: u64) -> bool {
+pub(super) fn answer(job: Job, act: Act, run: u64) -> bool {
     match act {
         Act::Finish => job.done(run.to_string()).is_ok(),
         Act::Fail => job.fail("it failed").is_ok(),

@@ -74,6 +74,7 @@ impl Additions {
         if self.with_claims {
             plan = draw::with_claims(draw::with_serial_jobs(plan));
         }
+        plan = draw::with_resuming_agents(plan);
         if self.liars {
             plan = draw::with_liars(plan);
         }

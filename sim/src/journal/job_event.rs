@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tidings::jobs::{JobHandOver, JobId, JobState};
+use tidings::jobs::{JobHandOver, JobId, JobState, StopReason};
 
 use crate::plan::job_event::{Act, SchedulePlan, Submission, WorkerPlan};
 
@@ -51,6 +51,37 @@ pub enum JobEvent {
     WorkerEnded {
         /// The worker.
         worker: u64,
+    },
+    /// A worker that resumes its jobs has left its session, or has lost it. Its next session is another worker.
+    WorkerMoved {
+        /// The worker.
+        worker: u64,
+        /// The time until its node notices that, in milliseconds.
+        half_open_ms: u64,
+    },
+    /// An agent has asked a node to resume a run.
+    Resuming {
+        /// The run.
+        run: u64,
+        /// The agent's new worker.
+        worker: u64,
+        /// Whether the agent has the key with which it began the run.
+        has_key: bool,
+    },
+    /// The node has resumed the run.
+    Resumed {
+        /// The run.
+        run: u64,
+    },
+    /// The node has refused to resume the run.
+    NotResumed {
+        /// The run.
+        run: u64,
+    },
+    /// An agent has given back the job of a run that it had stopped.
+    GaveBack {
+        /// The run.
+        run: u64,
     },
     /// A worker has got a job.
     Began {
@@ -242,6 +273,21 @@ pub enum Stop {
     Superseded,
     /// The worker's session has ended.
     Ended,
+    /// A node has refused to resume the run.
+    Refused,
+    /// The agent has not resumed the run in time.
+    GivenUp,
+}
+
+impl From<StopReason> for Stop {
+    fn from(reason: StopReason) -> Self {
+        match reason {
+            StopReason::Cancelled => Self::Cancelled,
+            StopReason::Deadline => Self::Deadline,
+            StopReason::Ended => Self::Ended,
+            _ => Self::Superseded,
+        }
+    }
 }
 
 /// The facts about a job on which all nodes must agree.
@@ -325,7 +371,7 @@ fn situation(event: &JobEvent) -> Option<&'static str> {
         JobEvent::Stopped { reason, .. } => match reason {
             Stop::Cancelled => "job cancelled while running",
             Stop::Deadline => "job past its deadline",
-            Stop::Superseded | Stop::Ended => return None,
+            _ => return None,
         },
         JobEvent::DiskReplaced { from_backup, .. } => match from_backup {
             true => "disk restored from a backup",

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidings::ResumeKey;
 use tidings::claims::ClaimOptions;
 
-/// An agent that claims a topic, once or repeatedly. It starts again whenever its host does. All
+use crate::plan::resuming::Move;
+
+/// An agent that claims a topic, once or repeatedly. It starts again whenever its host does, unless it has moves. All
 /// claimants of a topic must have the same `ttl_ms` and `min_nodes`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -33,6 +36,9 @@ pub struct ClaimantPlan {
     pub then: AfterHold,
     /// The time that it takes to stop its work after a loss, in milliseconds.
     pub stop_ms: u64,
+    /// Its moves, if it resumes its claims. It must then be remote, and have a TTL of at most 20 s.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moves: Vec<Move>,
 }
 
 /// The way in which a holder gives its claim up.
@@ -61,6 +67,7 @@ impl Default for ClaimantPlan {
             hold_ms: None,
             then: AfterHold::Release,
             stop_ms: 0,
+            moves: Vec::new(),
         }
     }
 }
@@ -78,6 +85,10 @@ impl ClaimantPlan {
         options.min_nodes = self.min_nodes.try_into().ok()?;
         options.waits = self.waits;
         options.needs_renewal = self.is_remote;
-        (self.is_remote || self.then != AfterHold::Freeze).then_some(options)
+        let is_valid = match self.moves.is_empty() {
+            true => self.is_remote || self.then != AfterHold::Freeze,
+            false => self.is_remote && self.ttl() <= ResumeKey::OUTAGE_MAX,
+        };
+        is_valid.then_some(options)
     }
 }

@@ -11,6 +11,7 @@ mod lasting_faults;
 mod memberships;
 mod named_streams;
 mod outages;
+mod resuming;
 mod slow_links;
 mod topologies;
 
@@ -29,6 +30,7 @@ use lasting_faults::with_lasting_faults;
 use memberships::{with_barriers, with_churn, with_conversations, with_updates};
 pub use named_streams::with_named_streams;
 use outages::with_flooded_outage;
+pub use resuming::with_resuming_agents;
 use slow_links::with_slow_links;
 use topologies::with_topology;
 

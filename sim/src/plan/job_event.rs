@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidings::jobs::JobOptions;
 
+use crate::plan::resuming::Move;
+
 /// The time for which [`Act::Postpone`] gives a job back.
 pub const POSTPONEMENT: Duration = Duration::from_millis(1_500);
 
@@ -70,7 +72,7 @@ pub enum Act {
     Hang,
 }
 
-/// A worker, with a session of its own. It starts again whenever its host does.
+/// A worker, with a session of its own. It starts again whenever its host does, unless it has moves.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkerPlan {
@@ -82,6 +84,9 @@ pub struct WorkerPlan {
     pub pattern: String,
     /// Its slots. Default 1.
     pub slots: usize,
+    /// Its moves, if it resumes its jobs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moves: Vec<Move>,
 }
 
 /// A recurring job. Every node has a worker for its runs. Submitting its number again replaces it.
@@ -142,7 +147,15 @@ impl Default for WorkerPlan {
             worker: 0,
             pattern: "job.*".into(),
             slots: 1,
+            moves: Vec::new(),
         }
+    }
+}
+
+impl WorkerPlan {
+    /// Returns whether it outlives its sessions, and resumes its jobs.
+    pub fn resumes(&self) -> bool {
+        !self.moves.is_empty()
     }
 }
 

@@ -7,30 +7,38 @@ use tokio::time::Instant;
 use crate::clients::claims::{self, Claimant, REPLY_WAIT};
 use crate::plan::claimant::ClaimantPlan;
 use crate::simulation::Simulation;
+use crate::task_group::TaskGroup;
 
 impl Simulation {
     pub(super) fn add_claimant(&mut self, plan: &ClaimantPlan) {
         self.claimants.planned.push(plan.clone());
-        self.start_claimant(plan);
+        if plan.moves.is_empty() {
+            return self.start_claimant(plan);
+        }
+        let dialer = self.dialer(plan.host, &plan.moves, &self.claimants.closing.clone());
+        TaskGroup::new(plan.host).spawn(self.claimant(plan).run_resuming(dialer));
     }
 
     /// Starts the claimants of a node that has just started.
     pub(super) fn restore_claimants(&self, host: usize) {
         let planned = self.claimants.planned.iter();
         planned
-            .filter(|plan| plan.host == host)
+            .filter(|plan| plan.host == host && plan.moves.is_empty())
             .for_each(|plan| self.start_claimant(plan));
     }
 
     fn start_claimant(&self, plan: &ClaimantPlan) {
         if let Some(instance) = self.hosts[plan.host].instance() {
-            let claimant = Claimant {
-                node: instance.node.clone(),
-                plan: plan.clone(),
-                journal: self.env.journal.clone(),
-                closing: self.claimants.closing.clone(),
-            };
-            instance.tasks.spawn(claimant.run());
+            let claimant = self.claimant(plan);
+            instance.tasks.spawn(claimant.run(instance.node.clone()));
+        }
+    }
+
+    fn claimant(&self, plan: &ClaimantPlan) -> Claimant {
+        Claimant {
+            plan: plan.clone(),
+            journal: self.env.journal.clone(),
+            closing: self.claimants.closing.clone(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Applies the events of a plan that concern jobs and disks, and brings all jobs to their end.
 
+use std::collections::btree_map::Entry;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,13 +12,16 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clients::jobs::JobClients;
+use crate::clients::resuming_worker::ResumingWorker;
 use crate::clients::schedules;
 use crate::host::Host;
 use crate::journal::TraceEvent;
 use crate::journal::job_event::{Change, JobEvent};
 use crate::plan::event::PlanEvent;
 use crate::plan::job_event::WorkerPlan;
+use crate::plan::resuming::SERIAL_WAIT;
 use crate::simulation::Simulation;
+use crate::task_group::TaskGroup;
 
 /// The longest wait for a commit in which to crash.
 const COMMIT_WAIT: Duration = Duration::from_millis(300);
@@ -50,6 +54,7 @@ impl Simulation {
                 let off_s = self.env.plan.clock_off_s(host) + off_s;
                 self.hosts[host].clock_off.store(off_s, Ordering::Relaxed);
             }
+            (PlanEvent::Work(plan), _) if plan.resumes() => self.add_resuming_worker(plan),
             (PlanEvent::Work(plan), Some(clients)) => {
                 let planned = self.workers.planned.entry((host, plan.worker));
                 planned.or_insert_with(|| {
@@ -65,6 +70,21 @@ impl Simulation {
             }
             _ => self.apply_to_disk(host, event),
         }
+    }
+
+    fn add_resuming_worker(&mut self, plan: &WorkerPlan) {
+        let Entry::Vacant(planned) = self.workers.planned.entry((plan.host, plan.worker)) else {
+            return;
+        };
+        let (_, end) = planned.insert((plan.clone(), CancellationToken::new()));
+        let worker = ResumingWorker {
+            plan: plan.clone(),
+            journal: self.env.journal.clone(),
+            end: end.clone(),
+            closing: self.workers.closing.clone(),
+        };
+        let dialer = self.dialer(plan.host, &plan.moves, &worker.closing);
+        TaskGroup::new(plan.host).spawn(worker.run(dialer));
     }
 
     fn apply_to_disk(&self, host: usize, event: &PlanEvent) {
@@ -124,7 +144,9 @@ impl Simulation {
             clients.tasks.spawn(schedules::work(clients.clone()));
         }
         for (_, (plan, end)) in self.workers.planned.range((host, 0)..(host + 1, 0)) {
-            clients.work(plan, end.clone());
+            if !plan.resumes() {
+                clients.work(plan, end.clone());
+            }
         }
     }
 
@@ -163,7 +185,9 @@ impl Simulation {
     }
 
     fn ending_deadline(&self) -> Instant {
-        Instant::now() + self.env.plan.job_hold() + self.env.plan.clock_skew() + ENDING_MAX
+        let plan = &self.env.plan;
+        let wait_for_agents = SERIAL_WAIT * u32::from(plan.has_resuming_workers());
+        Instant::now() + plan.job_hold() + plan.clock_skew() + wait_for_agents + ENDING_MAX
     }
 
     /// Lets all jobs end, and then lets every node describe each of them.

@@ -87,13 +87,14 @@ pub const SITUATIONS: &[&str] = &[
     "wildcard member",
 ];
 
-/// The situations of plans with claims and serial jobs.
+/// The situations of plans with claims, serial jobs and agents that resume.
 pub const CLAIM_SITUATIONS: &[&str] = &[
     "claim drained",
     "claim expired",
     "claim granted",
     "claim granted under a time limit",
     "claim held on two sides",
+    "claim not resumed after a fault",
     "claim owed a greater fencing number",
     "claim owed a request",
     "claim owed its place in the line",
@@ -101,8 +102,16 @@ pub const CLAIM_SITUATIONS: &[&str] = &[
     "claim protected among connected nodes",
     "claim protected only by its majority",
     "claim refused as taken",
+    "claim refused to another key",
+    "claim resumed after a move",
+    "claim resumed after the end of its node",
+    "claim resumed too late",
     "claim superseded",
     "claim without its majority",
+    "job given back",
+    "job owed its resumption after a fault",
+    "job refused to another key",
+    "job resumed",
     "serial overlap excused",
     "serial overtaking excused",
     "serial turn",

@@ -3,7 +3,7 @@ mod history;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use self::history::History;
+use self::history::{History, Resumption};
 use super::contacts::{Contacts, DECISION, SPREAD};
 use crate::journal::absences::Run;
 use crate::journal::claim_event::ClaimEvent;
@@ -131,25 +131,61 @@ impl Claims {
                 other.run == claim.run
                     || other.entered.max(self.contacts.calm_from()) + SPREAD < now
             };
-            let standbys = self
-                .of(&plan.topic)
-                .filter(|other| other.plan.waits && other.is_standby(truth));
+            let standbys = self.of(&plan.topic).filter(|other| {
+                other.plan.waits && other.resumes.is_none() && other.is_standby(truth)
+            });
             claim.behind = standbys
                 .filter(is_known)
                 .map(|other| other.number)
                 .collect();
             self.claims.insert(number, claim);
         }
+        if let ClaimEvent::Resuming {
+            ref plan,
+            earlier,
+            has_key,
+        } = *event
+        {
+            let claim = History {
+                fence: self.claims[&earlier].fence,
+                resumes: Some(Resumption { earlier, has_key }),
+                ..History::new(number, plan, truth)
+            };
+            self.claims.insert(number, claim);
+        }
+        let is_late = self.end_earlier_claim(number, event, truth);
         let claim = self.claims.get_mut(&number).expect("a claim enters first");
         match *event {
-            ClaimEvent::Entered(_) | ClaimEvent::Renewed => claim.renewed = now,
+            ClaimEvent::Entered(_) | ClaimEvent::Resuming { .. } | ClaimEvent::Renewed => {
+                claim.renewed = now
+            }
             ClaimEvent::Held(fence) => {
                 claim.held = Some(now);
                 claim.fence = Some(fence);
+                claim.known_by.insert(claim.run);
+                claim.is_given_up = is_late;
             }
             ClaimEvent::FellSilent | ClaimEvent::Lost { .. } => claim.has_stopped = true,
             ClaimEvent::Released => claim.released = Some(now),
         }
+    }
+
+    /// Ends the claim that this one resumes, if the event does so. Returns whether its TTL had passed by then.
+    fn end_earlier_claim(&mut self, number: u64, event: &ClaimEvent, truth: &GroundTruth) -> bool {
+        let claim = &self.claims[&number];
+        let (Some(resumption), ClaimEvent::Held(_) | ClaimEvent::Released) = (claim.resumes, event)
+        else {
+            return false;
+        };
+        let has_told_all = matches!(event, ClaimEvent::Held(_))
+            && self.contacts.sound_from <= claim.entered
+            && self.connected_to(claim.run, truth).count() == truth.running().count();
+        let earlier = self.claims.get_mut(&resumption.earlier);
+        let earlier = earlier.expect("a claim is held before it is resumed");
+        let is_late = !earlier.believes(truth.at);
+        earlier.is_given_up = true;
+        earlier.replaced = earlier.replaced.or(has_told_all.then_some(truth.at));
+        is_late
     }
 
     fn check(
@@ -158,6 +194,20 @@ impl Claims {
         event: &ClaimEvent,
         truth: &GroundTruth,
     ) -> Result<(), String> {
+        match (event, claim.resumes) {
+            (ClaimEvent::Held(fence), Some(resumption)) => {
+                return self.check_resumed(claim, *fence, resumption, truth);
+            }
+            (ClaimEvent::Lost { code, .. }, Some(resumption))
+                if claim.held.is_none() && code == "expired" =>
+            {
+                let cause = self.find_refusal_cause(claim, resumption, truth);
+                self.tally
+                    .add(cause.ok_or("is not resumed, without a cause")?);
+                return Ok(());
+            }
+            _ => {}
+        }
         match *event {
             ClaimEvent::Renewed if claim.kept_until() < truth.at => {
                 Err("has outlasted its TTL without a renewal".into())
@@ -179,6 +229,68 @@ impl Claims {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A resumption begins no overlap, because its holder has believed in the claim all along.
+    fn check_resumed(
+        &self,
+        claim: &History,
+        fence: u64,
+        resumption: Resumption,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        if !resumption.has_key {
+            return Err("is resumed with another key".into());
+        }
+        if claim.fence != Some(fence) {
+            return Err(format!("is resumed with the new fencing number {fence}"));
+        }
+        let earlier = &self.claims[&resumption.earlier];
+        self.tally.add(
+            match (earlier.believes(truth.at), earlier.has_node(truth)) {
+                (false, _) => "claim resumed too late",
+                (true, false) => "claim resumed after the end of its node",
+                (true, true) => "claim resumed after a move",
+            },
+        );
+        Ok(())
+    }
+
+    /// Returns the situation that justifies the refusal of a resumption.
+    fn find_refusal_cause(
+        &self,
+        claim: &History,
+        resumption: Resumption,
+        truth: &GroundTruth,
+    ) -> Option<&'static str> {
+        let earlier = &self.claims[&resumption.earlier];
+        if !resumption.has_key {
+            return Some("claim refused to another key");
+        }
+        if !earlier.believes(truth.at) {
+            return Some("claim resumed too late");
+        }
+        let has_ticket = |run| {
+            run == earlier.run
+                || self
+                    .contacts
+                    .were_connected(run, earlier.run, earlier.entered..earlier.renewed)
+        };
+        let is_witness = |run| {
+            has_ticket(run)
+                && self
+                    .contacts
+                    .were_connected(claim.run, run, claim.entered..truth.at)
+        };
+        // A rival from a partition, or a resumption that the agent has left unfinished, may go first.
+        let may_object = |rival: &History| {
+            (rival.is_unfinished_resumption() || rival.held.is_some() && rival.fence != claim.fence)
+                && earlier.held < Some(rival.kept_until().max(self.remembered_until(rival)))
+        };
+        let is_owed = self.contacts.sound_from + CATCHING_UP <= earlier.renewed
+            && truth.running().any(is_witness)
+            && !self.rivals(claim).any(may_object);
+        (!is_owed).then_some("claim not resumed after a fault")
     }
 
     fn check_alone(&self, claim: &History, truth: &GroundTruth) -> Result<(), String> {
@@ -271,9 +383,16 @@ impl Claims {
             "expired" => (claim.safe_until() <= now).then_some("claim expired"),
             "draining" | "ended" => (!claim.has_node(truth)).then_some("claim drained"),
             "superseded" => {
-                let winner = self.rivals(claim).find(|rival| rival.fence == winner)?;
-                let is_older = claim.fence.is_none_or(|fence| winner.fence <= Some(fence));
-                (is_older && claim.held <= Some(winner.kept_until())).then_some("claim superseded")
+                // Of the same claim, only a resumption that the agent has left unfinished can win.
+                let may_win = |rival: &History| {
+                    let is_older = claim.fence.is_none_or(|fence| rival.fence < Some(fence));
+                    rival.fence == winner
+                        && (is_older || rival.fence == claim.fence && rival.held.is_none())
+                        && claim.held <= Some(rival.kept_until())
+                };
+                self.rivals(claim)
+                    .any(may_win)
+                    .then_some("claim superseded")
             }
             "taken" if !claim.plan.waits && claim.held.is_none() => {
                 let mut rivals = self.rivals(claim);
@@ -313,13 +432,16 @@ impl Claims {
         let warm_up = match claim.plan.min_nodes {
             min if min > nodes => return None,
             1 => Duration::ZERO,
+            _ if claim.resumes.is_some() => Duration::ZERO,
             _ => claim.plan.ttl() + QUORUM_MEMORY,
         };
         let ready = self.contacts.last_start + warm_up.max(self.contacts.search_time(truth));
-        let rivals = self.rivals(claim).filter(|_| claim.plan.waits);
+        let rivals = self
+            .rivals(claim)
+            .filter(|_| claim.plan.waits && claim.resumes.is_none());
         let ends = rivals.map(|rival| {
             self.remembered_until(rival)
-                .max(rival.kept_until() * u32::from(rival.held.is_some()))
+                .max(rival.kept_until() * u32::from(rival.fence.is_some()))
         });
         ends.chain([ready, claim.entered, self.contacts.calm_from()])
             .max()
@@ -331,6 +453,7 @@ impl Claims {
         self.contacts
             .last_down
             .get(&claim.run)
+            .filter(|down| claim.replaced.is_none_or(|replaced| replaced < **down))
             .map_or(Duration::ZERO, |down| *down + memory)
     }
 

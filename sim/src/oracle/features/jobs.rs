@@ -1,6 +1,7 @@
 mod faults;
 mod hand_overs;
 mod history;
+mod moves;
 mod schedules;
 mod serial;
 mod worker;
@@ -8,17 +9,20 @@ mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidings::Pattern;
 use tidings::jobs::JobId;
 use tidings::monitoring::Stats;
 
 use self::faults::{Faults, SETTLE};
 use self::hand_overs::HandOvers;
 use self::history::{History, Receipt, Run, Submit};
+use self::moves::{Moves, Request};
 use self::schedules::Schedules;
 use self::serial::Serial;
 use self::worker::Worker;
 use crate::journal::job_event::{Change, JobEvent, Stop};
 use crate::journal::{GroundTruth, Oracle, Tally, TraceEvent};
+use crate::plan::event::PlanEvent;
 use crate::plan::job_event::Act;
 use crate::plan::{self, Plan};
 
@@ -42,6 +46,8 @@ pub struct Jobs {
     /// A node whose certificate has expired cannot vouch for a sender.
     may_lose_senders: bool,
     keeps_jobs_briefly: bool,
+    /// The patterns of the plan's workers that resume their jobs.
+    resumed_patterns: Vec<Pattern>,
 }
 
 impl Oracle for Jobs {
@@ -64,7 +70,10 @@ impl Oracle for Jobs {
                 // The attempts that are lost in a crash do not count as failures.
                 let is_failure = matches!(event, TraceEvent::Leaving { .. });
                 for worker in here.collect::<Vec<_>>() {
-                    self.end_worker(worker, is_failure, truth.at);
+                    match self.workers[&worker].resumes {
+                        true => self.close_worker(worker),
+                        false => self.end_worker(worker, is_failure, truth.at),
+                    }
                 }
                 Ok(())
             }
@@ -120,6 +129,16 @@ impl Oracle for Jobs {
                     "jobs: job {number} waits, although worker {worker} has a free slot"
                 ));
             }
+            let is_unanswered = |run: &&Run| {
+                let request = run.moves.as_ref().and_then(|moves| moves.request);
+                run.ended.is_none() && request.is_some_and(|request| is_overdue(request.at))
+            };
+            if let Some(run) = job.runs.iter().find(is_unanswered)
+                && job.has_survived(&self.faults, truth)
+                && !job.may_have_ended()
+            {
+                return Err(format!("jobs: run {} waits to be resumed", run.number));
+            }
             let cancelled = job.cancelled.filter(|_| !job.is_retry_requested);
             if cancelled
                 .or(job.gone_since(&self.faults, truth))
@@ -127,6 +146,10 @@ impl Oracle for Jobs {
                 && !job.has_lost_store(&self.faults, truth)
                 && !job.may_have_twin(&self.faults, truth)
                 && let Some(run) = job.runs.iter().find(|run| run.ended.is_none())
+                && run
+                    .moves
+                    .as_ref()
+                    .is_none_or(|moves| moves.attached_since().is_some_and(is_overdue))
             {
                 return Err(format!(
                     "jobs: job {number} is cancelled or deleted, but run {} goes on",
@@ -152,6 +175,10 @@ impl Oracle for Jobs {
 impl Jobs {
     /// Creates the oracle for the hold and the disks of a plan.
     pub fn new(plan: &Plan) -> Self {
+        let resuming = plan.event.iter().filter_map(|timed| match &timed.event {
+            PlanEvent::Work(worker) if worker.resumes() => Some(plan::pattern(&worker.pattern)),
+            _ => None,
+        });
         Self {
             faults: Faults::new(plan),
             hand_overs: HandOvers::new(plan),
@@ -165,6 +192,7 @@ impl Jobs {
             may_lose_senders: !plan.expiring.is_empty(),
             keeps_jobs_briefly: plan.done_kept_s.is_some()
                 || plan.jobs_max < Plan::default().jobs_max,
+            resumed_patterns: resuming.collect(),
         }
     }
 
@@ -175,10 +203,14 @@ impl Jobs {
                 submitter,
                 ref submission,
             } => {
+                let topic = plan::topic(&submission.topic);
+                let mut patterns = self.resumed_patterns.iter();
+                let may_be_resumed = patterns.any(|pattern| pattern.matches(&topic));
                 for job in submission.job..submission.job + submission.times {
                     let history = self.jobs.entry(job);
-                    let history = history
-                        .or_insert_with(|| History::new(submission, self.keeps_jobs_briefly));
+                    let history = history.or_insert_with(|| {
+                        History::new(submission, self.keeps_jobs_briefly, may_be_resumed)
+                    });
                     history.submits.push(Submit {
                         submitter,
                         host: submission.host,
@@ -212,7 +244,8 @@ impl Jobs {
             JobEvent::WorkerStarted { worker, ref plan } => {
                 let is_earlier_run =
                     |other: &Worker| other.host == plan.host && other.has_host_ended;
-                self.has_one_slot &= plan.slots == 1 && self.workers.values().all(is_earlier_run);
+                self.has_one_slot &=
+                    plan.slots == 1 && !plan.resumes() && self.workers.values().all(is_earlier_run);
                 let state = Worker {
                     host: plan.host,
                     pattern: plan::pattern(&plan.pattern),
@@ -221,10 +254,48 @@ impl Jobs {
                     idle_since: Some(now),
                     has_ended: false,
                     has_host_ended: false,
+                    resumes: plan.resumes(),
                 };
                 self.workers.insert(worker, state);
             }
             JobEvent::WorkerEnded { worker } => self.end_worker(worker, true, now),
+            JobEvent::WorkerMoved {
+                worker,
+                half_open_ms,
+            } => {
+                self.close_worker(worker);
+                for run in std::mem::take(&mut self.worker(worker).runs) {
+                    self.moves(run)
+                        .leave(now, Duration::from_millis(half_open_ms));
+                    let job = &self.jobs[&self.runs[&run]];
+                    let has_deadline = job.plan.deadline_ms.is_some();
+                    self.run(run).has_failed |= has_deadline;
+                }
+            }
+            JobEvent::Resuming {
+                run,
+                worker,
+                has_key,
+            } => {
+                self.moves(run).request = Some(Request { at: now, has_key });
+                let host = self.workers[&worker].host;
+                self.run(run).worker = worker;
+                self.run(run).host = host;
+                self.take_slot(worker, run);
+            }
+            JobEvent::Resumed { run } => return self.check_resumed(run, now),
+            JobEvent::NotResumed { run } => {
+                let request = self.moves(run).request.take();
+                if request.is_some_and(|request| !request.has_key) {
+                    self.moves(run).has_lost_key = true;
+                    self.serial.tally.add("job refused to another key");
+                }
+                self.free_slot(run, now);
+            }
+            JobEvent::GaveBack { run } => {
+                self.serial.tally.add("job given back");
+                self.free_slot(run, now);
+            }
             JobEvent::Began {
                 run,
                 worker,
@@ -244,6 +315,7 @@ impl Jobs {
                     is_stopping: false,
                     act: None,
                     has_failed: false,
+                    moves: self.workers[&worker].resumes.then(Moves::default),
                 };
                 let checked = self.check_run(job, &run, sender, truth);
                 self.add_run(job, run);
@@ -262,12 +334,13 @@ impl Jobs {
                 run.is_stopping = false;
                 run.act = act;
                 run.has_failed |= matches!(act, Some(Act::Fail | Act::Drop));
-                let worker = run.worker;
-                let worker = self.worker(worker);
-                worker.runs.remove(&number);
-                worker.idle_since.take_if(|_| worker.runs.is_empty());
-                if !worker.has_ended {
-                    worker.idle_since.get_or_insert(now);
+                // The resumption of a stopped run keeps its slot until the job is given back.
+                if run
+                    .moves
+                    .as_ref()
+                    .is_none_or(|moves| moves.request.is_none())
+                {
+                    self.free_slot(number, now);
                 }
             }
             JobEvent::Changing { job, change } => match change {
@@ -385,13 +458,48 @@ impl Jobs {
     }
 
     fn add_run(&mut self, job: u32, run: Run) {
-        let worker = self.worker(run.worker);
-        worker.runs.insert(run.number);
+        self.take_slot(run.worker, run.number);
+        self.runs.insert(run.number, job);
+        self.job(job).runs.push(run);
+    }
+
+    fn take_slot(&mut self, worker: u64, run: u64) {
+        let worker = self.worker(worker);
+        worker.runs.insert(run);
         if worker.runs.len() >= worker.slots {
             worker.idle_since = None;
         }
-        self.runs.insert(run.number, job);
-        self.job(job).runs.push(run);
+    }
+
+    fn free_slot(&mut self, run: u64, now: Duration) {
+        let worker = self.run(run).worker;
+        let worker = self.worker(worker);
+        worker.runs.remove(&run);
+        worker.idle_since.take_if(|_| worker.runs.is_empty());
+        if !worker.has_ended && worker.runs.len() < worker.slots {
+            worker.idle_since.get_or_insert(now);
+        }
+    }
+
+    fn check_resumed(&mut self, number: u64, now: Duration) -> Result<(), String> {
+        let request = self.moves(number).request;
+        if request.is_none_or(|request| !request.has_key) {
+            return Err(format!("run {number} is resumed with another key"));
+        }
+        self.moves(number).resume(now);
+        self.serial.tally.add("job resumed");
+        let job = &self.jobs[&self.runs[&number]];
+        let mut runs = job.runs.iter();
+        if runs.any(|run| {
+            run.number == number
+                && !self.faults.was_calm(run.began..now)
+                && job.is_always_known(run, &self.faults)
+        }) {
+            self.serial
+                .tally
+                .add("job owed its resumption after a fault");
+        }
+        Ok(())
     }
 
     fn check_stop(
@@ -411,7 +519,8 @@ impl Jobs {
             Stop::Cancelled => job.is_cancel_requested || job.is_delete_requested,
             Stop::Deadline => job.plan.deadline_ms.is_some_and(|ms| silent_ms >= ms),
             Stop::Ended => self.workers[&worker].has_ended,
-            Stop::Superseded => {
+            Stop::GivenUp => true,
+            Stop::Superseded | Stop::Refused => {
                 let mut runs = job.runs.iter();
                 // A result that seemed lost with its node may turn up, and end the repetition.
                 let is_repeated = |run: &Run| {
@@ -420,9 +529,20 @@ impl Jobs {
                             at <= began && self.faults.may_lose_answer(run.host, at)
                         })
                 };
-                let is_hidden = |run: &Run| self.faults.may_hide(run.began.min(began)..truth.at);
-                runs.any(|run| is_hidden(run) || is_repeated(run))
-                    || job.may_have_restarted()
+                let is_hidden = |run: &Run| match run.number == number {
+                    true => job.may_overlook(run, truth.at, &self.faults),
+                    false => {
+                        self.faults.may_hide(run.began.min(began)..truth.at)
+                            || job.may_overlook(run, run.ended.unwrap_or(truth.at), &self.faults)
+                    }
+                };
+                let may_be_refused =
+                    |run: &Run| run.number == number && job.may_refuse(run, &self.faults, truth.at);
+                runs.any(|run| {
+                    is_hidden(run)
+                        || is_repeated(run)
+                        || reason == Stop::Refused && may_be_refused(run)
+                }) || job.may_have_restarted()
                     || job.may_have_twin(&self.faults, truth)
             }
         };
@@ -434,11 +554,15 @@ impl Jobs {
         }
     }
 
-    fn end_worker(&mut self, number: u64, is_failure: bool, now: Duration) {
+    fn close_worker(&mut self, number: u64) {
         let worker = self.worker(number);
         worker.has_ended = true;
         worker.idle_since = None;
-        for run in worker.runs.clone() {
+    }
+
+    fn end_worker(&mut self, number: u64, is_failure: bool, now: Duration) {
+        self.close_worker(number);
+        for run in self.workers[&number].runs.clone() {
             let run = self.run(run);
             run.has_failed |= is_failure && run.ended.is_none();
             run.is_stopping = false;
@@ -454,6 +578,11 @@ impl Jobs {
     fn worker(&mut self, number: u64) -> &mut Worker {
         let worker = self.workers.get_mut(&number);
         worker.expect("a worker starts before anything else happens to it")
+    }
+
+    fn moves(&mut self, run: u64) -> &mut Moves {
+        let moves = self.run(run).moves.as_mut();
+        moves.expect("only the runs of agents that resume move")
     }
 
     fn run(&mut self, number: u64) -> &mut Run {

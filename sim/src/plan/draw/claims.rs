@@ -48,6 +48,7 @@ pub fn with_claims(mut plan: Plan) -> Plan {
                     _ => AfterHold::Release,
                 },
                 stop_ms: pick(random, &[0, 200, 3_000]),
+                moves: Vec::new(),
             };
             let any_time = random.random_range(0.0..plan.chaos_s);
             plan.add(

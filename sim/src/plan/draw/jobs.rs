@@ -151,6 +151,7 @@ impl Draw {
                 worker,
                 pattern: self.pick(&["job.a", "job.b", "job.*", "job.*"]).into(),
                 slots: self.pick(&[1, 1, 2, 4]),
+                moves: Vec::new(),
             };
             self.add(at, PlanEvent::Work(plan));
             if self.random.random_bool(0.3) {

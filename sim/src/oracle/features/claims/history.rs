@@ -25,6 +25,18 @@ pub(super) struct History {
     pub(super) behind: Vec<u64>,
     /// The nodes that must know its fencing number.
     pub(super) known_by: BTreeSet<Run>,
+    /// Set if it continues a claim of an earlier session. It has that claim's fencing number from the start.
+    pub(super) resumes: Option<Resumption>,
+    /// Whether the claimant no longer relies on it, although nodes may keep its ticket.
+    pub(super) is_given_up: bool,
+    /// When all nodes had dropped its ticket for that of a resumption.
+    pub(super) replaced: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Resumption {
+    pub(super) earlier: u64,
+    pub(super) has_key: bool,
 }
 
 impl History {
@@ -41,7 +53,10 @@ impl History {
             has_stopped: false,
             released: None,
             behind: Vec::new(),
-            known_by: [run].into(),
+            known_by: BTreeSet::new(),
+            resumes: None,
+            is_given_up: false,
+            replaced: None,
         }
     }
 
@@ -52,8 +67,21 @@ impl History {
 
     /// Returns the latest time at which its node may have had the claim, as far as is known now.
     pub(super) fn kept_until(&self) -> Duration {
-        let expiry = self.renewed + self.plan.ttl() + self.renewal_error();
-        self.released.map_or(expiry, |at| at.min(expiry))
+        // A node renews a resumption when it replaces the earlier ticket, and again when it grants the claim.
+        let ttls = if self.is_unfinished_resumption() {
+            3
+        } else {
+            1
+        };
+        let expiry = self.renewed + ttls * self.plan.ttl() + self.renewal_error();
+        self.released
+            .into_iter()
+            .chain(self.replaced)
+            .fold(expiry, Duration::min)
+    }
+
+    pub(super) fn is_unfinished_resumption(&self) -> bool {
+        self.resumes.is_some() && self.held.is_none()
     }
 
     /// A node renews the claims of its own process five times in each TTL, at moments that nobody sees.
@@ -63,7 +91,10 @@ impl History {
 
     /// Returns whether the claimant may be doing the holder's work.
     pub(super) fn believes(&self, now: Duration) -> bool {
-        self.held.is_some() && self.released.is_none() && now < self.safe_until()
+        self.held.is_some()
+            && self.released.is_none()
+            && !self.is_given_up
+            && now < self.safe_until()
     }
 
     pub(super) fn has_node(&self, truth: &GroundTruth) -> bool {

@@ -58,6 +58,8 @@ pub(super) struct Faults {
     draining: BTreeSet<usize>,
     has_had_hand_over: bool,
     removed: BTreeSet<usize>,
+    /// When a node has last started while another host was removed.
+    start_after_removal: Option<Duration>,
     /// Whether a node has ended while another one was frozen or did not reach it.
     has_missed_departure: bool,
     /// Whether anything else has gone wrong.
@@ -120,6 +122,7 @@ impl Faults {
             draining: BTreeSet::new(),
             has_had_hand_over: false,
             removed: BTreeSet::new(),
+            start_after_removal: None,
             has_missed_departure: false,
             has_other_faults: !plan.expiring.is_empty(),
             lost_stores: Vec::new(),
@@ -163,6 +166,9 @@ impl Faults {
                     }
                 }
                 self.removed.remove(&host);
+                if !self.removed.is_empty() {
+                    self.start_after_removal = Some(now);
+                }
                 if let Some(lifetime) = self.lifetimes.get(&host) {
                     self.expiries
                         .push(now + *lifetime..now + *lifetime + SETTLE);
@@ -348,6 +354,12 @@ impl Faults {
         }
     }
 
+    /// Returns until when the serial jobs of a new node may wait for a removed one, which its store names as a holder.
+    pub(super) fn turns_wait_until(&self) -> Duration {
+        self.start_after_removal
+            .map_or(Duration::ZERO, |at| at + self.hold)
+    }
+
     fn calm_periods(&self) -> impl Iterator<Item = Range<Duration>> {
         let present = self.calm_since.map(|since| since..Duration::MAX);
         self.calm_before.iter().cloned().chain(present)
@@ -382,6 +394,28 @@ impl Faults {
         self.outages
             .iter()
             .any(|at| !self.has_settled(run.end..*at) && !self.has_settled(*at..run.start))
+    }
+
+    /// Returns whether nothing but the ends of nodes has gone wrong, and no node has ended abruptly in this time.
+    pub(super) fn has_only_endings_outside(&self, time: Range<Duration>) -> bool {
+        !self.has_other_faults && !self.abrupt_endings().any(|(_, at)| time.contains(&at))
+    }
+
+    /// Returns whether some holder with this many copies has known of a run all the while, and all nodes could ask it.
+    /// That is so if nodes have only ended, and at most one of them abruptly, once the run was well known.
+    pub(super) fn is_always_known(&self, began: Duration, copies: usize) -> bool {
+        let mut abrupt = self.abrupt_endings();
+        let is_survived = |(_, at)| copies > 1 && self.has_settled(began..at);
+        !self.has_other_faults
+            && self.last_restore.is_none()
+            && abrupt.next().is_none_or(is_survived)
+            && abrupt.next().is_none()
+    }
+
+    /// Returns when the cluster last became calm, unless nothing has gone wrong.
+    pub(super) fn last_recovery(&self) -> Option<Duration> {
+        self.calm_since
+            .filter(|_| self.has_other_faults || !self.endings.is_empty())
     }
 
     /// Returns whether an answer of this time may have been lost with the worker's node.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tidings::jobs::{JobId, JobState};
 
-use super::faults::{Faults, Saved};
+use super::faults::{Faults, SETTLE, Saved};
+use super::moves::{Moves, wait_for_agent};
 use crate::journal::GroundTruth;
 use crate::journal::job_event::Description;
 use crate::plan::job_event::{Act, POSTPONEMENT, Submission};
@@ -23,6 +24,8 @@ pub(super) struct History {
     pub(super) deleted: Option<Duration>,
     /// Whether the plan lets nodes forget the job soon after its end.
     is_kept_briefly: bool,
+    /// Whether the plan has a worker for it that resumes its jobs.
+    may_be_resumed: bool,
     /// When a node first confirmed a cancellation.
     pub(super) cancelled: Option<Duration>,
     /// The final descriptions, each with the host that gave it.
@@ -59,10 +62,12 @@ pub(super) struct Run {
     pub(super) act: Option<Act>,
     /// Whether it may count as a failed attempt.
     pub(super) has_failed: bool,
+    /// Set if its agent can resume it.
+    pub(super) moves: Option<Moves>,
 }
 
 impl History {
-    pub(super) fn new(plan: &Submission, is_kept_briefly: bool) -> Self {
+    pub(super) fn new(plan: &Submission, is_kept_briefly: bool, may_be_resumed: bool) -> Self {
         Self {
             plan: plan.clone(),
             id: None,
@@ -73,6 +78,7 @@ impl History {
             is_delete_requested: false,
             deleted: None,
             is_kept_briefly,
+            may_be_resumed,
             cancelled: None,
             descriptions: Vec::new(),
         }
@@ -180,7 +186,7 @@ impl History {
         let mut failures = 0;
         for run in &self.runs {
             let ended = run.ended.unwrap_or(truth.at);
-            if faults.may_hide(run.began..ended) {
+            if self.may_overlook(run, ended, faults) {
                 continue;
             }
             let act = run.act.filter(|_| !faults.may_lose_answer(run.host, ended));
@@ -201,6 +207,59 @@ impl History {
         None
     }
 
+    /// Returns whether an owner may have given up a run that lasted until this time, without a word from its worker.
+    pub(super) fn may_overlook(&self, run: &Run, until: Duration, faults: &Faults) -> bool {
+        let is_hidden = faults.may_hide(run.began..until);
+        let Some(moves) = &run.moves else {
+            return is_hidden;
+        };
+        is_hidden && !self.is_always_known(run, faults)
+            || moves.may_be_late(self.wait_for_agent(), faults, until)
+            // The agent hears late of a missed deadline, and only a serial job waits for that.
+            || self.plan.deadline_ms.is_some() && self.plan.serial.is_none()
+    }
+
+    /// Returns whether a node may refuse to resume a run that its owner still waits for. The only copy that it
+    /// reaches may be older than the run.
+    pub(super) fn may_refuse(&self, run: &Run, faults: &Faults, now: Duration) -> bool {
+        let may_lag = !faults.has_settled(run.began..now) && !self.is_always_known(run, faults);
+        run.moves.as_ref().is_some_and(|moves| moves.has_lost_key)
+            || self.may_be_withdrawn()
+            || self.plan.deadline_ms.is_some()
+            || may_lag && !faults.was_calm(run.began..now)
+    }
+
+    pub(super) fn is_always_known(&self, run: &Run, faults: &Faults) -> bool {
+        let copies = self.submits[0].receipt.map_or(1, |receipt| receipt.copies);
+        faults.is_always_known(run.began, copies)
+    }
+
+    fn wait_for_agent(&self) -> Duration {
+        wait_for_agent(self.plan.serial.is_some())
+    }
+
+    /// Returns until when the job, or its serial key, may wait for an agent to resume it.
+    pub(super) fn suspended_until(&self, faults: &Faults) -> Duration {
+        let moves = self.runs.iter().filter_map(|run| run.moves.as_ref());
+        let left = moves.filter_map(|moves| moves.noticed);
+        // A fault may have swallowed an offer or an answer, or brought an owner that begins to wait anew.
+        let recovered = faults.last_recovery().filter(|recovered| {
+            let is_unaffected = |run: &Run| {
+                let is_over = matches!(run.act, Some(Act::Finish))
+                    && run
+                        .ended
+                        .is_some_and(|at| faults.has_settled(at..*recovered));
+                is_over || *recovered + SETTLE < run.began
+            };
+            self.may_be_resumed
+                && self.submits[0].at <= *recovered
+                && !self.runs.iter().any(is_unaffected)
+        });
+        left.chain(recovered)
+            .max()
+            .map_or(Duration::ZERO, |since| since + self.wait_for_agent())
+    }
+
     /// Returns the time since which the job has certainly been ready for a worker.
     pub(super) fn ready_since(&self, faults: &Faults) -> Option<Duration> {
         self.confirmed().filter(|_| !self.may_have_ended())?;
@@ -214,6 +273,8 @@ impl History {
         let confirmed = receipts.map(|receipt| receipt.at).max();
         let backoff = Duration::from_millis(self.plan.backoff_ms << self.runs.len().min(6));
         let due = confirmed.unwrap_or(self.submits[0].at) + at_most(self.delay());
+        let turn = faults.turns_wait_until() * u32::from(self.plan.serial.is_some());
+        let due = due.max(turn).max(self.suspended_until(faults));
         self.runs.iter().try_fold(due, |due, run| {
             let wait = match run.act {
                 Some(Act::Postpone) => POSTPONEMENT.max(backoff),
@@ -235,7 +296,7 @@ impl History {
             .any(|run| run.has_failed && run.act != Some(Act::Fail))
     }
 
-    fn may_have_ended(&self) -> bool {
+    pub(super) fn may_have_ended(&self) -> bool {
         self.is_cancel_requested
             || self.is_delete_requested
             || self.plan.ttl_ms.is_some()

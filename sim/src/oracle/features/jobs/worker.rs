@@ -19,6 +19,8 @@ pub(super) struct Worker {
     pub(super) idle_since: Option<Duration>,
     pub(super) has_ended: bool,
     pub(super) has_host_ended: bool,
+    /// Whether its runs outlive its session.
+    pub(super) resumes: bool,
 }
 
 impl Worker {
