@@ -282,7 +282,10 @@ impl Dispatch {
                 }
                 Some(row) if row.is_owned => {
                     self.stops.end_on_all_nodes(&mut self.serial, id, number);
-                    ledger.send(node, Order::Claim(id, number));
+                    // A claim would give its number to a later attempt on that node.
+                    if self.attempts.number(node, id).is_none() {
+                        ledger.send(node, Order::Claim(id, number));
+                    }
                 }
                 _ => {}
             },
@@ -333,6 +336,10 @@ impl Dispatch {
     ) -> Result<()> {
         let is_awaited = |row: &Row| row.is_owned && row.record.is_resumable_by(number, mark);
         let Some(old) = ledger.tables.row(id)?.filter(is_awaited) else {
+            // A later offer to that node joins the attempt that is running there.
+            if self.attempts.number(node, id).is_some() {
+                return Ok(());
+            }
             return self.adopt(ledger, (node, id, number), Some(mark));
         };
         let mut new = old.clone();
