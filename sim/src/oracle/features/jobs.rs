@@ -329,11 +329,18 @@ impl Jobs {
                 silent_ms,
             } => return self.check_stop(run, reason, silent_ms, truth),
             JobEvent::Ended { run: number, act } => {
+                let worker = self.run(number).worker;
+                let Worker {
+                    resumes, has_ended, ..
+                } = self.workers[&worker];
+                let has_failed = matches!(act, Some(Act::Fail | Act::Drop));
+                // On a node that is leaving, a dropped job may count as given back.
+                let act = act.filter(|act| !(*act == Act::Drop && resumes && has_ended));
                 let run = self.run(number);
                 run.ended.get_or_insert(now);
                 run.is_stopping = false;
                 run.act = act;
-                run.has_failed |= matches!(act, Some(Act::Fail | Act::Drop));
+                run.has_failed |= has_failed;
                 // The resumption of a stopped run keeps its slot until the job is given back.
                 if run
                     .moves

@@ -255,7 +255,10 @@ impl History {
                 && self.submits[0].at <= *recovered
                 && !self.runs.iter().any(is_unaffected)
         });
-        left.chain(recovered)
+        // The heir of a removed node begins to wait only when it takes over.
+        let taken_over =
+            recovered.map(|at| (at + faults.wait_for_removed()).max(faults.turns_wait_until()));
+        left.chain(taken_over)
             .max()
             .map_or(Duration::ZERO, |since| since + self.wait_for_agent())
     }
