@@ -1,4 +1,4 @@
-//! Many users with signed tokens on one node. `scripts/test long overload` raises `TOKEN_USERS` to 10,000.
+//! Users with signed tokens. `scripts/test long overload` raises `TOKEN_USERS` to 10,000.
 
 use std::net::TcpStream;
 use std::time::{Duration, UNIX_EPOCH};
@@ -37,6 +37,18 @@ const SETTINGS: &str = r#"
 const STREAMS_PER_WRITER: usize = 1_000;
 const CHUNKS: usize = 10;
 
+fn sign(mut claims: Value) -> Result<String> {
+    claims["exp"] = json!(UNIX_EPOCH.elapsed()?.as_secs() + 3_600);
+    let key = EncodingKey::from_secret(SECRET.as_bytes());
+    Ok(jsonwebtoken::encode(&Header::default(), &claims, &key)?)
+}
+
+fn cluster(nodes: usize) -> Result<Cluster> {
+    let key =
+        format!("[[token_keys]]\nname = 'web'\nsecret = '{SECRET}'\nroles = ['chat', 'model']");
+    Cluster::with_config(nodes, &(key + SETTINGS))
+}
+
 /// A NATS client over WebSocket, which listens on `_INBOX.r`.
 struct User {
     socket: WebSocket<TcpStream>,
@@ -45,10 +57,7 @@ struct User {
 
 impl User {
     fn connect(addr: &str, name: &str, role: &str) -> Result<Self> {
-        let claims =
-            json!({ "sub": name, "role": role, "exp": UNIX_EPOCH.elapsed()?.as_secs() + 3_600 });
-        let key = EncodingKey::from_secret(SECRET.as_bytes());
-        let token = jsonwebtoken::encode(&Header::default(), &claims, &key)?;
+        let token = sign(json!({ "sub": name, "role": role }))?;
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
@@ -101,15 +110,48 @@ impl User {
     }
 }
 
+#[tokio::test]
+async fn inbox_serves_only_tokens_with_its_own_rights_on_every_node() -> Result<()> {
+    let cluster = cluster(2)?;
+    let call = async |node: usize, claims: &Value, tool: &str, arguments: Value| {
+        let params = json!({ "name": tool, "arguments": arguments });
+        let request = reqwest::Client::builder()
+            .no_proxy()
+            .build()?
+            .post(format!("http://{}/mcp", cluster.node(node)?.http))
+            .bearer_auth(sign(claims.clone())?)
+            .header("accept", "application/json, text/event-stream")
+            .header("mcp-protocol-version", "2025-11-25")
+            .json(&json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params }));
+        let mut response: Value = request.send().await?.json().await?;
+        anyhow::Ok(response["result"].take())
+    };
+    let owner = json!({ "sub": "ann", "role": "model" });
+    let opened = call(1, &owner, "take_job", json!({ "topic": "chat.turn" })).await?;
+    let inbox = &opened["structuredContent"]["inbox"];
+    let narrowed = json!({ "sub": "ann", "role": "model", "publish": [] });
+    let other_role = json!({ "sub": "ann", "role": "chat" });
+    for node in [1, 2] {
+        for (claims, is_served) in [(&owner, true), (&narrowed, false), (&other_role, false)] {
+            let arguments = json!({ "inbox": inbox, "topic": "chat.news", "payload": "x" });
+            let result = call(node, claims, "publish", arguments).await?;
+            assert_eq!(
+                result["isError"] != true,
+                is_served,
+                "{claims} at {node}: {result}"
+            );
+        }
+    }
+    Ok(())
+}
+
 #[test]
 fn web_socket_users_follow_a_named_stream_each_within_a_gibibyte() -> Result<()> {
     let users = parameter("TOKEN_USERS", 20)?;
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
-    let key =
-        format!("[[token_keys]]\nname = 'web'\nsecret = '{SECRET}'\nroles = ['chat', 'model']");
-    let cluster = Cluster::with_config(1, &(key + SETTINGS))?;
+    let cluster = cluster(1)?;
     let node = cluster.node(1)?;
 
     let mut writers = Vec::new();

@@ -2,12 +2,16 @@ use tidings::access::{Access, Denied, Visibility};
 use tidings::errors::OpenError;
 use tidings::{Inbox, Node, Pattern, Scope, Session, SessionOptions, Topic};
 
+use crate::auth::AcceptedToken;
+
 /// The caller of an HTTP request, with its permissions. The library decides what the caller may do.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) access: Access,
     /// True if the node has no identities, so that all callers are the same.
     pub(crate) is_open_access: bool,
+    /// The caller's signed token, if it has one.
+    pub(crate) token: Option<AcceptedToken>,
     /// The caller's own scope.
     pub(crate) home: Scope,
     pub(crate) node: Node,

@@ -99,6 +99,7 @@ mod tests {
         let node = Node::start(Config::default(), None).await.unwrap();
         let publishers = PublisherSessions::default();
         let caller = Caller {
+            token: None,
             access: Access::default(),
             is_open_access: true,
             home: Scope::default(),

@@ -46,7 +46,7 @@ impl FromRequestParts<HttpState> for Caller {
                 .admit(claim, addr.ip(), LoginKind::Request, state.node.unix_time());
         let admitting = connection.wait_for_caller(timeout(ADMIT_MAX, admitting));
         let admitted = admitting.await.map_err(|_| unauthorized())??;
-        if let Some((token, accepted)) = token.zip(admitted.token) {
+        if let Some((token, accepted)) = token.zip(admitted.token.clone()) {
             // A route that authenticates twice gets the same login.
             let _ = token.accepted.set(accepted);
         }
@@ -60,6 +60,7 @@ impl FromRequestParts<HttpState> for Caller {
                 false => admitted.scope.unwrap_or_else(|| state.scope.clone()),
             },
             access: admitted.access,
+            token: admitted.token,
             is_open_access: admitted.is_open_access,
             node: state.node.clone(),
         })

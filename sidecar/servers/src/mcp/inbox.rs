@@ -14,6 +14,7 @@ pub(crate) mod inbox_handle;
 pub(crate) mod inbox_server;
 pub(crate) mod inboxes;
 pub(crate) mod last_message;
+pub(crate) mod owner;
 pub(crate) mod reader;
 pub(crate) mod remote_inbox;
 pub(crate) mod taken_jobs;

@@ -7,6 +7,7 @@ use super::inbox::agent_inbox::AgentInbox;
 use super::inbox::attachment::Attachment;
 use super::inbox::inbox_handle::InboxHandle;
 use super::inbox::inboxes::Inboxes;
+use super::inbox::owner::Owner;
 use super::pending_receives::PendingReceives;
 use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
@@ -57,7 +58,7 @@ impl Shared {
         cursor: Option<&str>,
     ) -> Option<AttachedCaller> {
         let secret = InboxHandle::parse(handle)?.secret;
-        let inbox = self.inboxes.find(&secret, &caller.access)?;
+        let inbox = self.inboxes.find(&secret, &Owner::of(caller))?;
         inbox.attachment.get()?;
         Some(AttachedCaller {
             handle: handle.to_owned(),

@@ -8,7 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use tidings::access::{Access, Rights, User};
 use tidings::{Node, Scope};
@@ -272,6 +275,13 @@ impl Login {
 }
 
 impl AcceptedToken {
+    /// Returns a text that is the same on all nodes for tokens with the same role and the same limits to it.
+    pub(crate) fn grant(&self) -> String {
+        let role = &self.token.claims.role;
+        let text = json!([role.name, role.publish, role.subscribe, role.work]).to_string();
+        STANDARD.encode(digest(&SHA256, text.as_bytes()))
+    }
+
     /// Returns why the token no longer counts, if that is so.
     pub(crate) fn problem(&self, now: Duration) -> Option<TokenError> {
         let Token {

@@ -18,6 +18,7 @@ use super::attachment::Attachment;
 use super::cursor::Cursor;
 use super::hand_over::HandOver;
 use super::held_claims::HeldClaims;
+use super::owner::Owner;
 use super::reader::{Reader, Wanted};
 use super::taken_jobs::{Pickup, TakenJobs};
 use crate::api::{AttachedWork, ClaimNotice};
@@ -32,8 +33,7 @@ use crate::mcp::format::tool_error::ToolError;
 #[derive(Debug)]
 pub(crate) struct AgentInbox {
     pub(crate) session: Session,
-    /// The name of the agent's identity. `None` if the node had no identities.
-    pub(crate) identity: Option<String>,
+    pub(super) owner: Owner,
     /// The messages on their way to an agent at another node.
     pub(crate) hand_over: HandOver,
     pub(crate) jobs: TakenJobs,
@@ -51,7 +51,7 @@ pub(crate) struct AgentInbox {
 }
 
 impl AgentInbox {
-    pub(crate) fn new(session: Session, inbox: Inbox, identity: Option<String>) -> Self {
+    pub(crate) fn new(session: Session, inbox: Inbox, owner: Owner) -> Self {
         let reader = Reader {
             inbox: ResumableInbox::new(&session, inbox),
             next: Cursor::default(),
@@ -59,7 +59,7 @@ impl AgentInbox {
         };
         Self {
             session,
-            identity,
+            owner,
             hand_over: HandOver::default(),
             jobs: TakenJobs::default(),
             claims: HeldClaims::new(),

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use tidings::gateway::{Call, CallBody};
 use tidings::{Pattern, Topic};
 
+use super::owner::Owner;
 use crate::mcp::format::job_arguments::ReportJobArguments;
 use crate::mcp::format::results::to_json;
 use crate::mcp::format::tool_error::ToolError;
@@ -22,8 +23,8 @@ pub(crate) type InboxReply = WithData<InboxAnswer>;
 pub(crate) struct InboxQuestion {
     /// The secret in the inbox's handle.
     pub(crate) secret: String,
-    /// The agent's identity. `None` on a node without identities.
-    pub(crate) identity: Option<String>,
+    #[serde(flatten)]
+    pub(crate) caller: Owner,
     /// The number of the agent's call, which is random. All questions of a call have it.
     pub(crate) call: u64,
     pub(crate) action: InboxAction,

@@ -23,7 +23,7 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
     let spawner = node.clone();
     node.spawn(async move {
         while let Some((WithData(asked, data), caller)) = calls.next().await {
-            let Some(inbox) = inboxes.find_for(&asked.secret, asked.identity.as_deref()) else {
+            let Some(inbox) = inboxes.find(&asked.secret, &asked.caller) else {
                 caller.answer(&InboxReply::UNKNOWN);
                 continue;
             };

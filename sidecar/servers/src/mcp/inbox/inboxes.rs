@@ -10,6 +10,7 @@ use tokio::time::{Instant, interval};
 use super::agent_inbox::AgentInbox;
 use super::inbox_handle::InboxHandle;
 use super::last_message::LastMessage;
+use super::owner::Owner;
 use crate::common::caller::Caller;
 use crate::mcp::config::McpConfig;
 use crate::mcp::format::tool_error::InboxError;
@@ -17,8 +18,8 @@ use crate::mcp::format::tool_error::InboxError;
 /// The inboxes of agents, by handle.
 ///
 /// An MCP request belongs to no session, and an agent may send several at once.
-/// So the node keeps the inboxes. A caller needs both the handle and the identity
-/// that the inbox was opened with. For other identities the inbox does not exist.
+/// So the node keeps the inboxes. A caller needs both the handle and the rights of the inbox's
+/// [owner](Owner). For other callers the inbox does not exist.
 /// Other nodes may ask for an inbox on behalf of an agent that has come to them.
 ///
 /// The node has at most `mcp.inboxes_max` of them, and each identity at most
@@ -66,23 +67,16 @@ impl Inboxes {
         };
         let mut open = self.open.lock();
         let (session, inbox) = self.open_session(&mut open, caller, options)?;
-        let inbox = Arc::new(AgentInbox::new(session, inbox, caller.identity()));
+        let inbox = Arc::new(AgentInbox::new(session, inbox, Owner::of(caller)));
         let handle = InboxHandle::new(&self.node);
         open.agents.insert(handle.secret.clone(), inbox.clone());
         Ok((handle, inbox))
     }
 
-    /// Finds the inbox with this secret, if it was opened with this access.
-    pub(crate) fn find(&self, secret: &str, access: &Access) -> Option<Arc<AgentInbox>> {
+    /// Finds the inbox with this secret, for a caller of this node or of another.
+    pub(crate) fn find(&self, secret: &str, caller: &Owner) -> Option<Arc<AgentInbox>> {
         let inbox = self.open.lock().agents.get(secret).cloned();
-        inbox.filter(|inbox| inbox.session.access().is_same(access))
-    }
-
-    /// Finds the inbox with this secret for a caller that another node has authenticated, as this
-    /// identity or on a node without identities.
-    pub(crate) fn find_for(&self, secret: &str, identity: Option<&str>) -> Option<Arc<AgentInbox>> {
-        let inbox = self.open.lock().agents.get(secret).cloned();
-        inbox.filter(|inbox| inbox.identity.as_deref() == identity)
+        inbox.filter(|inbox| inbox.owner.admits(caller) && !inbox.session.access().is_withdrawn())
     }
 
     /// Ends the inbox with this secret, and gives its jobs and claims back.

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::inbox_call::{InboxAction, InboxAnswer, InboxQuestion, InboxReply, WithData};
 use super::inbox_handle::InboxHandle;
+use super::owner::Owner;
 use super::reader::Wanted;
 use super::taken_jobs::Pickup;
 use crate::mcp::format::arguments::PublishArguments;
@@ -20,8 +21,7 @@ use crate::mcp::format::tool_error::ToolError;
 pub(crate) struct RemoteInbox<'a> {
     pub(crate) node: &'a Node,
     pub(crate) handle: InboxHandle,
-    /// The agent's identity. `None` if this node has no identities.
-    pub(crate) identity: Option<String>,
+    pub(crate) caller: Owner,
     /// The error if there is no such inbox.
     pub(crate) unknown: ToolError,
 }
@@ -160,7 +160,7 @@ impl RemoteInbox<'_> {
     ) -> Result<InboxReply, CallError> {
         let question = InboxQuestion {
             secret: self.handle.secret.clone(),
-            identity: self.identity.clone(),
+            caller: self.caller.clone(),
             call,
             action,
         };

@@ -14,6 +14,7 @@ use crate::mcp::format::tool_error::{InboxError, ToolError};
 use crate::mcp::inbox::attachment::Attachment;
 use crate::mcp::inbox::cursor::Cursor;
 use crate::mcp::inbox::inbox_handle::InboxHandle;
+use crate::mcp::inbox::owner::Owner;
 use crate::mcp::shared::AttachedCaller;
 
 /// The fields that the model of an attached agent sees neither in arguments nor in results.
@@ -116,7 +117,7 @@ impl Call<'_> {
     fn unread_answer(&self, attachment: &Attachment) -> Option<String> {
         let handle = attachment.long_answer.lock().clone()?;
         let secret = InboxHandle::parse(&handle)?.secret;
-        let inbox = self.shared.inboxes.find(&secret, &self.caller.access)?;
+        let inbox = self.shared.inboxes.find(&secret, &Owner::of(self.caller))?;
         (!inbox.is_used_up()).then_some(handle)
     }
 }

@@ -32,6 +32,7 @@ use crate::mcp::format::tool_error::{InboxError, ToolError};
 use crate::mcp::inbox::agent_inbox::{self, AgentInbox};
 use crate::mcp::inbox::cursor::Cursor;
 use crate::mcp::inbox::inbox_handle::InboxHandle;
+use crate::mcp::inbox::owner::Owner;
 use crate::mcp::inbox::reader::Wanted;
 use crate::mcp::inbox::remote_inbox::RemoteInbox;
 use crate::mcp::shared::{AttachedCaller, Shared};
@@ -240,12 +241,12 @@ impl Call<'_> {
             return Ok(FoundInbox::Elsewhere(RemoteInbox {
                 node: &self.shared.node,
                 handle,
-                identity: self.caller.identity(),
+                caller: Owner::of(self.caller),
                 unknown: unknown(),
             }));
         }
         let inboxes = &self.shared.inboxes;
-        let inbox = inboxes.find(&handle.secret, &self.caller.access);
+        let inbox = inboxes.find(&handle.secret, &Owner::of(self.caller));
         Ok(FoundInbox::Here(handle, inbox.ok_or_else(unknown)?))
     }
 
