@@ -72,7 +72,7 @@ fn is_bidi_control(character: char) -> bool {
     )
 }
 
-/// Formats a row for each item under a heading, with columns as wide as their widest cell.
+/// Formats a row for each item under a heading, with columns as wide as their widest cell, up to [`COLUMN_MAX`].
 pub(crate) fn table<T>(heading: &[&str], items: &[T], cells: impl Fn(&T) -> Vec<String>) -> String {
     let mut widths = vec![0; heading.len()];
     let heading = heading.iter().map(ToString::to_string).collect();
@@ -80,7 +80,7 @@ pub(crate) fn table<T>(heading: &[&str], items: &[T], cells: impl Fn(&T) -> Vec<
     let rows: Vec<Vec<String>> = iter::once(heading).chain(items.iter().map(row)).collect();
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.chars().count().max(*width);
+            *width = cell.chars().count().clamp(*width, COLUMN_MAX);
         }
     }
     let line = |row: &Vec<String>| {
@@ -113,6 +113,9 @@ pub(crate) fn first_of(total: usize, items: impl IntoIterator<Item = String>) ->
     or_dash((total > 0).then(|| shown.join(",")))
 }
 
+/// A longer cell shifts only the rest of its own row, so that one client cannot make all rows unreadable.
+const COLUMN_MAX: usize = 200;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,5 +138,7 @@ mod tests {
         let reversed = table(&[("\u{202e}1n", 1)]);
         assert_eq!(reversed, "NODE      N\n\\u202e1n  1\n");
         assert_eq!(table(&[]), "NODE  N\n");
+        let with_huge_cell = table(&[("n1", 1), (&"\u{200e}".repeat(20_000), 2)]);
+        assert_eq!(with_huge_cell.lines().nth(1).unwrap().len(), COLUMN_MAX + 3);
     }
 }

@@ -38,6 +38,7 @@ pub struct GatewayConfig {
     #[serde(skip)]
     pub identities: Identities,
     /// The maximum length of a protocol line, in bytes. Default 4,096, from 512 to 1 MiB.
+    /// An answer to a reply inbox may be longer by the length of a topic.
     pub line_bytes_max: Count<512, { 1 << 20 }>,
     /// The client addresses that the node announces to other nodes, so that
     /// their clients can move here. Up to 8 of `host:port`, or `none`. Default

@@ -140,6 +140,35 @@ async fn a_topic_is_watched_by_message_until_nobody_listens() {
 }
 
 #[tokio::test]
+async fn snapshot_that_exceeds_a_payload_comes_in_more_parts() {
+    const MEMBERS: usize = 1_000;
+    let gateway = start().await;
+    let mut members = gateway.client(QUIET).await;
+    let metadata = format!(r#"{{"a":"{}"}}"#, "x".repeat(950));
+    let mut joins: String = (0..MEMBERS)
+        .map(|sid| format!("SUB big {sid}\r\n"))
+        .collect();
+    joins += &format!(
+        "PUB $TIDINGS.presence.big {}\r\n{metadata}\r\n",
+        metadata.len()
+    );
+    members.tell(joins).await;
+    let mut client = gateway.client(QUIET).await;
+    client
+        .send("SUB _INBOX.w 1\r\nPUB $TIDINGS.watch.big _INBOX.w 0\r\n\r\n")
+        .await;
+    let mut count = 0;
+    loop {
+        let part = told(&mut client, "_INBOX.w").await;
+        count += part["members"].as_array().unwrap().len();
+        if part["more"] == false {
+            break;
+        }
+    }
+    assert_eq!(count, MEMBERS);
+}
+
+#[tokio::test]
 async fn a_client_acknowledges_an_assured_message_by_answering_it() {
     let gateway = start().await;
     let mut member = gateway.client(QUIET).await;

@@ -121,7 +121,10 @@ impl PendingRequests {
                     node.may_see_members(&access, &scope, &scope, &topic)
                         .is_ok()
                 };
-                (Kind::Watch, watch(watching, sees))
+                (
+                    Kind::Watch,
+                    watch(watching, session.payload_bytes_max(), sees),
+                )
             }
             (name, topic) => {
                 let mut context = context.for_operation(session);
@@ -259,7 +262,11 @@ fn once(answer: impl Future<Output: ToString> + Send + 'static) -> Next {
 }
 
 /// Reports what a watch finds, again and again, as long as the session may see it.
-fn watch(mut watching: WatchFeed, sees: impl Fn() -> bool + Send + 'static) -> Next {
+fn watch(
+    mut watching: WatchFeed,
+    bytes_max: usize,
+    sees: impl Fn() -> bool + Send + 'static,
+) -> Next {
     Box::pin(async move {
         let events = watching.next(Instant::now() + HEARTBEAT).await;
         let Some(events) = events.filter(|_| sees()) else {
@@ -268,13 +275,45 @@ fn watch(mut watching: WatchFeed, sees: impl Fn() -> bool + Send + 'static) -> N
         // The heartbeat also shows whether anybody still listens.
         let answers = match events.is_empty() {
             true => vec![to_json(&json!({ "event": "alive" }))],
-            false => events.iter().map(to_json).collect(),
+            false => events
+                .into_iter()
+                .flat_map(|event| in_parts(event, bytes_max))
+                .collect(),
         };
         Step {
             answers,
-            then: Some(watch(watching, sees)),
+            then: Some(watch(watching, bytes_max, sees)),
         }
     })
+}
+
+/// Encodes an event, and halves a part of a snapshot until it fits into a message.
+fn in_parts(event: WatchAnswer, bytes_max: usize) -> Vec<String> {
+    let json = to_json(&event);
+    match event {
+        WatchAnswer::Snapshot {
+            nodes,
+            mut members,
+            more,
+        } if json.len() > bytes_max && members.len() > 1 => {
+            let rest = members.split_off(members.len() / 2);
+            let halves = [(nodes, members, true), (Vec::new(), rest, more)];
+            halves
+                .into_iter()
+                .flat_map(|(nodes, members, more)| {
+                    in_parts(
+                        WatchAnswer::Snapshot {
+                            nodes,
+                            members,
+                            more,
+                        },
+                        bytes_max,
+                    )
+                })
+                .collect()
+        }
+        _ => vec![json],
+    }
 }
 
 /// Reports the gaps that a watch finds, again and again.

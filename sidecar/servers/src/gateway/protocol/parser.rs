@@ -70,22 +70,11 @@ impl Parser {
 
     /// Returns the first line without its end, and the position of the next line.
     fn line<'a>(&self, input: &'a [u8]) -> Result<Option<(&'a [u8], usize)>, ClientError> {
-        // The window has room for CR LF after the longest line.
-        let window = &input[..input.len().min(self.line_bytes_max + 2)];
-        let Some(end) = memchr(b'\n', window) else {
-            let is_too_long = window.len() == self.line_bytes_max + 2;
-            return if is_too_long {
-                Err(ClientError::LineTooLong)
-            } else {
-                Ok(None)
-            };
-        };
-        let line = &window[..end];
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
-        if line.len() > self.line_bytes_max {
-            return Err(ClientError::LineTooLong);
+        match first_line(input, self.line_bytes_max) {
+            // The asker has chosen this subject, and must not be able to disconnect whoever answers.
+            Err(_) if is_answer(input) => first_line(input, self.line_bytes_max + INBOX_BYTES_MAX),
+            line => line,
         }
-        Ok(Some((line, end + 1)))
     }
 
     /// Parses the arguments of PUB, `subject [reply] size`, or of HPUB, `subject [reply] headers
@@ -130,7 +119,33 @@ impl Parser {
     }
 }
 
+fn first_line(input: &[u8], bytes_max: usize) -> Result<Option<(&[u8], usize)>, ClientError> {
+    // The window has room for CR LF after the longest line.
+    let window = &input[..input.len().min(bytes_max + 2)];
+    let Some(end) = memchr(b'\n', window) else {
+        let is_too_long = window.len() == bytes_max + 2;
+        return if is_too_long {
+            Err(ClientError::LineTooLong)
+        } else {
+            Ok(None)
+        };
+    };
+    let line = &window[..end];
+    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    if line.len() > bytes_max {
+        return Err(ClientError::LineTooLong);
+    }
+    Ok(Some((line, end + 1)))
+}
+
+fn is_answer(input: &[u8]) -> bool {
+    let publication = input.strip_prefix(b"H").unwrap_or(input);
+    publication.starts_with(b"PUB _INBOX")
+}
+
 const CONNECT: &[u8] = b"CONNECT";
+/// The length of the longest topic.
+const INBOX_BYTES_MAX: usize = 4_096;
 
 #[cfg(test)]
 mod tests {
@@ -141,6 +156,29 @@ mod tests {
         line_bytes_max: 64,
         payload_bytes_max: 32,
     };
+
+    #[test]
+    fn answer_to_the_longest_inbox_is_not_too_long() {
+        let inbox = format!("_INBOX.{}", "r".repeat(INBOX_BYTES_MAX - 7));
+        assert!(
+            inbox.parse::<tidings::Topic>().is_ok()
+                && format!("{inbox}r").parse::<tidings::Topic>().is_err()
+        );
+        for answer in [
+            format!("PUB {inbox} 0\r\n\r\n"),
+            format!("HPUB {inbox} 0 0\r\n\r\n"),
+        ] {
+            assert!(matches!(
+                PARSER.parse(answer.as_bytes()),
+                Ok(Parsed::Op(..))
+            ));
+        }
+        let endless = format!("PUB {inbox}{inbox}");
+        assert_eq!(
+            PARSER.parse(endless.as_bytes()),
+            Err(ClientError::LineTooLong)
+        );
+    }
 
     /// Returns all operations of the input that arrives in these pieces, and the error after them.
     fn parse_all(pieces: &[&[u8]]) -> (Vec<String>, Option<ClientError>) {
