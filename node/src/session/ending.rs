@@ -82,6 +82,7 @@ impl Sessions {
     /// Closes all mailboxes. Agents can still receive what waits in them.
     pub(crate) fn stop(&self) {
         for session in self.open.stop() {
+            session.suspend();
             session.mailbox.close(RecvError::NodeStopped);
         }
     }

@@ -339,3 +339,17 @@ async def test_work_stops_if_the_next_node_runs_the_previous_release(mixed_serve
         await agent.members("nobody")
         assert not claim.held
         await work.has_ended.wait()
+
+
+async def test_output_that_a_silent_node_has_not_confirmed_is_written_on_the_next_one(tmp_path):
+    with cluster(tmp_path) as (node,):
+        async with tidings.connect(node.client, timeout=1) as agent, tidings.connect(node.client) as boss:
+            work = Work()
+            job = await begin(agent, work, boss)
+            node.pause()
+            work.may_go_on.set()
+            with pytest.raises(tidings.TimeoutError):
+                await agent.claims()
+            node.kill()
+            node.start()
+            assert (await job.result(timeout=PATIENCE)).json() == 1

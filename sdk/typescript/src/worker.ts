@@ -125,7 +125,9 @@ export class Job extends Envelope {
       return this.signal.throwIfAborted();
     }
     try {
-      const request = { ...options, isImmediate: true, onSent: () => this.#keep(data) };
+      // A silent node must not fail the attempt before it can be resumed on another.
+      const timeout = options.timeout ?? (resumptions.isTracked(this) ? Infinity : undefined);
+      const request = { ...options, timeout, isImmediate: true, onSent: () => this.#keep(data) };
       await requests.call(`${this.#reply}.write`, data, request);
     } catch (error) {
       const isRepeated = error instanceof errors.DisconnectedError && resumptions.isDetached(this) && !this.#isGivenUp;

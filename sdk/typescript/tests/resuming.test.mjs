@@ -250,6 +250,22 @@ test("a handler whose stream ends with the connection uses up no attempt", async
   await assert.rejects(handle.result(PATIENCE), { lastError: "its own fault" });
 });
 
+test("output that a silent node has not confirmed is written on the next one", async (t) => {
+  const node = await NodeProcess.alone();
+  const agent = await agentFor(t, node.address, { ...QUIET, timeout: 1000 });
+  const { job, handle, finish } = await beginJob(agent, await agentFor(t, node.address, QUIET));
+  await node.pause();
+  const written = job.write("a");
+  await assert.rejects(agent.claims(), { code: "timeout" });
+  await node.kill();
+  await node.start();
+  await written;
+  const output = follow(handle);
+  await eventually(() => output.text === "a");
+  finish();
+  await output.ended;
+});
+
 test("the work of an agent that does not reconnect ends with its connection", async (t) => {
   const node = await NodeProcess.alone();
   const agent = await agentFor(t, node.address, { reconnect: false });

@@ -22,6 +22,7 @@ mod mcp;
 mod metrics;
 mod outages;
 mod page;
+mod resuming;
 mod rogue;
 mod rolling_upgrade;
 mod senders;

@@ -6,6 +6,7 @@ import functools
 import inspect
 import itertools
 import json
+import math
 import os
 import weakref
 from collections.abc import Awaitable, Callable
@@ -91,6 +92,8 @@ class Job(Delivery):
         else:
             self._kept = None
         if self._is_current:
+            if timeout is None and self._resumer:
+                deadline = math.inf  # A silent node must not fail the attempt before it can be resumed on another.
             try:
                 await connection.send_confirmed(f"{self._reply}.write", data, b"", deadline)
             except DisconnectedError:

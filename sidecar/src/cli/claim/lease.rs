@@ -258,7 +258,7 @@ impl<'a> Lease<'a> {
         let ping_at = self.renewed_at + self.ttl / 5;
         let wake_at = match self.pinged_at {
             _ if self.outage.is_some() => self.overdue_at(),
-            _ if self.client.can_resume && self.client.should_move() => {
+            _ if self.client.should_move() => {
                 return self.leave_node().await;
             }
             Some(_) => self.overdue_at(),
@@ -275,10 +275,7 @@ impl<'a> Lease<'a> {
 
     async fn leave_node(&mut self) -> anyhow::Result<Option<Event>> {
         if self.fence.is_some() {
-            self.client
-                .subscribe(&"$TIDINGS.moving".parse()?, None)
-                .await?;
-            self.client.flush().await?;
+            self.client.announce_move().await?;
         }
         Err(temporary(anyhow!("the node is draining")))
     }

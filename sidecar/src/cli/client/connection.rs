@@ -44,6 +44,8 @@ pub(crate) struct Client {
     pub(super) tls_name: Option<String>,
     subscriptions: u64,
     unanswered_pings: usize,
+    /// The time of the node's last operation, or of a later PING.
+    quiet_since: Instant,
     /// Messages that arrived while the client waited for an answer of the node.
     pub(crate) early: VecDeque<Message>,
     receipt: Option<ReceiptAnswer>,
@@ -144,6 +146,7 @@ impl Client {
             tls_name: None,
             subscriptions: 0,
             unanswered_pings: 0,
+            quiet_since: Instant::now(),
             early: VecDeque::new(),
             receipt: None,
             lacks_credentials: false,
@@ -249,9 +252,15 @@ impl Client {
         Ok(())
     }
 
-    /// Whether the node is about to leave, and names others to move to.
+    /// Whether the node is about to leave, and names others on which the client can resume its work.
     pub(crate) fn should_move(&self) -> bool {
-        self.info.ldm && !self.info.connect_urls.is_empty()
+        self.can_resume && self.info.ldm && !self.info.connect_urls.is_empty()
+    }
+
+    /// Makes the node keep the client's work when this connection closes.
+    pub(crate) async fn announce_move(&mut self) -> anyhow::Result<()> {
+        self.write("SUB $TIDINGS.moving moving\r\n").await?;
+        self.flush().await
     }
 
     pub(crate) fn explains_claims(&self) -> bool {
@@ -372,16 +381,27 @@ impl Client {
     /// Waits for the next message, and answers the node's PINGs in the
     /// meantime. Dropping the future before it is done loses nothing.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Message> {
-        if let Some(message) = self.early.pop_front() {
-            return Ok(message);
-        }
         loop {
-            match timeout(SILENCE_MAX, self.receive()).await {
-                Ok(received) => {
-                    if let Some(message) = received? {
-                        return Ok(message);
-                    }
-                }
+            if let Some(message) = self.next_operation().await? {
+                return Ok(message);
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but returns none after any other operation of the node, such as a new INFO.
+    pub(crate) async fn next_operation(&mut self) -> anyhow::Result<Option<Message>> {
+        if let Some(message) = self.early.pop_front() {
+            return Ok(Some(message));
+        }
+        // A worker has to reach another node before the owners of its jobs give up on this one.
+        let silence_max = if self.can_resume {
+            ANSWER_TIMEOUT
+        } else {
+            SILENCE_MAX
+        };
+        loop {
+            match timeout_at(self.quiet_since + silence_max, self.receive()).await {
+                Ok(received) => return received,
                 Err(_) if self.unanswered_pings > 0 => return Err(silent()),
                 Err(_) => self.ping().await?,
             }
@@ -415,13 +435,16 @@ impl Client {
 
     pub(crate) async fn ping(&mut self) -> anyhow::Result<()> {
         self.unanswered_pings += 1;
+        self.quiet_since = Instant::now();
         self.write("PING\r\n").await?;
         self.send().await
     }
 
     /// Reads and handles the next operation. Returns it if it is a message.
     pub(crate) async fn receive(&mut self) -> anyhow::Result<Option<Message>> {
-        match self.read().await? {
+        let operation = self.read().await?;
+        self.quiet_since = Instant::now();
+        match operation {
             Operation::Message(message) => return Ok(Some(message)),
             Operation::Ping => {
                 self.write("PONG\r\n").await?;
@@ -477,7 +500,13 @@ impl Client {
 
     /// Sends the bytes that were gathered.
     pub(crate) async fn send(&mut self) -> anyhow::Result<()> {
-        let sent = self.stream.write_all_buf(&mut self.output).await;
+        let sending = self.stream.write_all_buf(&mut self.output);
+        let sent = if self.can_resume {
+            let sent = timeout(2 * ANSWER_TIMEOUT, sending).await;
+            sent.map_err(|_| silent())?
+        } else {
+            sending.await
+        };
         sent.map_err(broken)?;
         self.stream.flush().await.map_err(broken)
     }

@@ -6,20 +6,22 @@ mod program;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use clap::{Args, value_parser};
 use tidings::jobs::{RetryDelay, StopTimeout};
 use tidings::{Message, Pattern, Topic};
 use tidings_servers::address::Address;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::attempts::{Attempts, Report, release};
 use crate::cli::client::connection::{Client, is_denial};
 use crate::cli::client::failover::Failover;
 use crate::cli::client::nats::ClientArgs;
-use crate::cli::client::retry::RetryArgs;
+use crate::cli::client::retry::{RetryArgs, temporary};
 use crate::cli::messages::subscribe::format_line;
 use crate::cli::{output, signals};
 
@@ -115,6 +117,10 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
                 Err(error) => failover.lose(&server, &client, error)?,
             }
             worker.attempts.detach();
+            // A node that was only slow must not take the end of this connection for the end of the worker.
+            if client.can_resume {
+                let _ = timeout(LAST_WORD_MAX, client.announce_move()).await;
+            }
         }
         Ok(())
     })
@@ -179,10 +185,14 @@ impl Worker {
     /// Works until it has made all its attempts or is stopped.
     async fn serve(&mut self, client: &mut Client, stop: &CancellationToken) -> anyhow::Result<()> {
         while self.sid.is_some() && self.attempts_left != Some(0) || !self.attempts.is_empty() {
+            // A draining node takes no connections, so a program that needs one would keep the drain waiting.
+            if client.should_move() && client.early.is_empty() && self.attempts.can_move() {
+                return Err(temporary(anyhow!("the node is draining")));
+            }
             tokio::select! {
                 biased;
                 () = stop.cancelled(), if self.sid.is_some() => self.unsubscribe(client).await?,
-                message = client.next() => if let Some(message) = self.unless_denied(message)? {
+                message = client.next_operation() => if let Some(message) = self.unless_denied(message)?.flatten() {
                     self.receive(client, message).await?;
                 },
                 report = self.attempts.next() => if let Some(report) = report? {
@@ -261,3 +271,6 @@ impl Worker {
         Ok(())
     }
 }
+
+/// How long a worker waits for the node that it leaves.
+const LAST_WORD_MAX: Duration = Duration::from_secs(1);

@@ -18,8 +18,8 @@ pub(crate) struct Outcomes {
     bytes: usize,
     /// The unknown attempts that this node has called lost, each with the scheduler that has claimed it.
     denied: BTreeMap<(JobId, u32), NodeId>,
-    /// The resumed attempts that have ended before their owners knew this node. Beyond [`UNCLAIMED_MAX`], a further
-    /// outcome reaches only the holder that has supplied the job's record.
+    /// The resumed attempts that have ended before their owners knew this node. Beyond [`UNCLAIMED_MAX`] or
+    /// [`BYTES_MAX`], a further outcome reaches only the holder that has supplied the job's record.
     unclaimed: BTreeMap<(JobId, u32), Unclaimed>,
 }
 
@@ -53,7 +53,7 @@ impl Outcomes {
             outcome,
             since,
         };
-        self.bytes += retained.bytes();
+        self.bytes += bytes_of(&retained.outcome);
         self.by_job.insert(id, retained);
         self.by_age.insert((since, id));
         self.forget_old(since);
@@ -67,7 +67,10 @@ impl Outcomes {
         outcome: Outcome,
         now: Instant,
     ) {
-        if outcome.is_retained() && self.unclaimed.len() < UNCLAIMED_MAX {
+        let outcomes = self.unclaimed.values().map(|other| &other.outcome);
+        let is_full = self.unclaimed.len() >= UNCLAIMED_MAX
+            || outcomes.map(bytes_of).sum::<usize>() >= BYTES_MAX;
+        if outcome.is_retained() && !is_full {
             let unclaimed = Unclaimed {
                 mark,
                 outcome,
@@ -110,7 +113,7 @@ impl Outcomes {
     fn forget(&mut self, id: JobId) {
         if let Some(retained) = self.by_job.remove(&id) {
             self.by_age.remove(&(retained.since, id));
-            self.bytes -= retained.bytes();
+            self.bytes -= bytes_of(&retained.outcome);
         }
     }
 
@@ -195,13 +198,11 @@ impl Outcomes {
     }
 }
 
-impl Retained {
-    fn bytes(&self) -> usize {
-        256 + match &self.outcome {
-            Outcome::Done(result) => result.len(),
-            Outcome::Failed(error) | Outcome::Rejected(error) => error.len(),
-            _ => 0,
-        }
+fn bytes_of(outcome: &Outcome) -> usize {
+    256 + match outcome {
+        Outcome::Done(result) => result.len(),
+        Outcome::Failed(error) | Outcome::Rejected(error) => error.len(),
+        _ => 0,
     }
 }
 

@@ -76,7 +76,7 @@ impl Dispatch {
         self.serial.disconnect(node);
         let is_gone = |other: &NodeId| has_left && other == node;
         self.stops
-            .advance(&mut self.serial, is_gone, ledger.moment.now);
+            .advance(&mut self.serial, is_gone, Duration::ZERO, ledger.moment.now);
         for (node, id, number) in self.attempts.on(is_gone) {
             self.lose(ledger, (&node, id, number), Duration::ZERO)?;
         }
@@ -90,9 +90,10 @@ impl Dispatch {
         self.attempts.settle_passed_on(ledger)?;
         let is_gone = |node: &NodeId| ledger.peers.is_gone(node, now);
         self.attempts.postpone_claims(is_gone);
-        self.stops.advance(&mut self.serial, is_gone, now);
+        let hold = ledger.peers.hold;
+        self.stops.advance(&mut self.serial, is_gone, hold, now);
         for (node, id, number) in self.attempts.on(is_gone) {
-            self.lose(ledger, (&node, id, number), ledger.peers.hold)?;
+            self.lose(ledger, (&node, id, number), hold)?;
         }
         while let Some((node, id, number)) = self.attempts.next_overdue(now) {
             self.end_attempt(ledger, &node, id, number, &Outcome::Lost)?;

@@ -117,6 +117,13 @@ impl Attempts {
         self.by_key.values().any(is_busy)
     }
 
+    /// Whether a move to another node disturbs no attempt. Readers would see its output begin again.
+    pub(super) fn can_move(&self) -> bool {
+        self.by_key.values().all(|attempt| {
+            attempt.resumption.is_some() && attempt.parts.is_empty() && !attempt.stop.is_cancelled()
+        })
+    }
+
     pub(super) fn start(&mut self, command: Arc<str>, job: Message, reply_to: Topic) {
         let header = |name| job.headers.get(name).unwrap_or_default().to_owned();
         let (id, number) = (header("Tidings-Job"), header("Tidings-Attempt"));

@@ -106,16 +106,18 @@ impl Stops {
         }
     }
 
-    /// Loses the attempts on nodes that are gone, and frees the keys whose time has come.
+    /// Loses the attempts on nodes that have been gone for some time, and frees the keys whose time has come.
     pub(super) fn advance(
         &mut self,
         serial: &mut Serial,
         is_gone: impl Fn(&NodeId) -> bool,
+        gone_for: Duration,
         now: Instant,
     ) {
         let ended = self.0.extract_if(.., |(node, _), stop| {
             if is_gone(node) {
-                stop.held_until.get_or_insert(now + stop.resume_wait);
+                let rest = stop.resume_wait.saturating_sub(gone_for);
+                stop.held_until.get_or_insert(now + rest);
             }
             stop.held_until.is_some_and(|until| until <= now)
         });
