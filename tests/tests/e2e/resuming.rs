@@ -74,10 +74,10 @@ async fn worker_with_steady_output_leaves_a_silent_node() -> Result<()> {
         gate.display()
     );
     let servers = format!("{},{}", nodes[0].client, nodes[1].client);
-    let mut command = tidings(&["job", "work", "turn", "--count=1", "--stream"]);
+    let mut command = tidings(["job", "work", "turn", "--count=1", "--stream"]);
     command.args(["--run", &program, "--server", &servers]);
     let mut worker = Program::start(command)?;
-    let mut command = tidings(&["job", "submit", "turn", "", "--wait"]);
+    let mut command = tidings(["job", "submit", "turn", "", "--wait"]);
     command.args(["--server", &nodes[1].client]);
     let submitter = Program::start(command)?;
     worker.wait_for_output("began").await?;
