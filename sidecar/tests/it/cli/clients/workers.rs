@@ -115,14 +115,18 @@ async fn publisher_cannot_name_a_subject_for_acknowledgements() {
 }
 
 #[tokio::test]
-async fn overlong_reply_topic_does_not_end_a_worker() {
+async fn worker_answers_to_the_longest_reply_topic() {
     let node = Node::start(&[]);
-    let worker = node.subscriber(&["a", "--run", "yes | head -c 100000"]);
+    let _worker = node.subscriber(&["a", "--run", "yes | head -c 100000"]);
     let mut client = Client::open(node.client.parse().unwrap()).await;
     client.info().await;
     let long = "x".repeat(4096 - "PUB a _INBOX. 0".len());
-    let input = format!("CONNECT {{\"verbose\":false}}\r\nPUB a _INBOX.{long} 0\r\n\r\n");
-    client.tell(input).await;
-    worker.says("is lost");
-    worker.says("subscribed");
+    let input =
+        format!("CONNECT {{\"verbose\":false}}\r\nSUB _INBOX.* 1\r\nPUB a _INBOX.{long} 0\r\n\r\n");
+    client.send(input).await;
+    let answer = client.line().await;
+    assert!(
+        answer.starts_with(&format!("MSG _INBOX.{long} 1 ")),
+        "{answer}"
+    );
 }
