@@ -43,8 +43,8 @@ pub use core::mailbox::delivery::Delivery;
 pub use core::message::Message;
 pub use core::message::headers::Headers;
 pub use core::message::sender::Sender;
-#[cfg(not(doc))]
 pub use features::resume_key::ResumeKey;
+#[cfg(not(doc))]
 pub use former_names::*;
 pub use local_cluster::LocalCluster;
 pub use node::Node;
