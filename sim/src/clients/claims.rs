@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tidings::claims::{Claim, ClaimError};
 use tidings::{Inbox, Message, Node, ResumeKey, Session};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::clients::resuming::{Connection, Dialer};
+use crate::clients::resuming::{Connection, Dialer, ignore_requests};
 use crate::clients::session::open_unrecorded;
 use crate::journal::claim_event::ClaimEvent;
 use crate::journal::{Journal, TraceEvent};
@@ -257,13 +257,6 @@ impl Claimant {
     fn record(&self, claim: u64, event: ClaimEvent) {
         self.journal.record(TraceEvent::Claim { claim, event });
     }
-}
-
-/// Discards requests for some time. The run may end meanwhile, and all mailboxes must then be empty.
-pub(super) async fn ignore_requests(inbox: &mut Inbox, time: Duration) {
-    let until = Instant::now() + time;
-    while let Ok(Ok(_)) = timeout_at(until, inbox.recv()).await {}
-    sleep_until(until).await;
 }
 
 /// Sends a request on a claimed topic, and records who has answered.

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings::{Inbox, Node, ResumeKey, Scope, Session, SessionOptions};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::clients::claims::ignore_requests;
 use crate::plan::resuming::Move;
 use crate::task_group::TaskGroup;
 
@@ -160,4 +159,11 @@ impl Stay {
             result = self.tasks.gate.guard(staying) => result,
         }
     }
+}
+
+/// Discards requests for some time. The run may end meanwhile, and all mailboxes must then be empty.
+pub(super) async fn ignore_requests(inbox: &mut Inbox, time: Duration) {
+    let until = Instant::now() + time;
+    while let Ok(Ok(_)) = timeout_at(until, inbox.recv()).await {}
+    sleep_until(until).await;
 }
