@@ -29,7 +29,7 @@ pub(super) struct History {
     pub(super) resumes: Option<Resumption>,
     /// Whether the claimant no longer relies on it, although nodes may keep its ticket.
     pub(super) is_given_up: bool,
-    /// When all nodes had dropped its ticket for that of a resumption.
+    /// The time by which all nodes had replaced its ticket with the ticket of a resumption.
     pub(super) replaced: Option<Duration>,
 }
 
