@@ -267,6 +267,7 @@ impl LocalWorkers {
             worker: resumed.worker,
             is_taken: true,
             mark: Some(resumed.mark),
+            is_resumed: true,
             announce_at: Some(now),
             ..Attempt::new(
                 id,
@@ -390,6 +391,10 @@ impl LocalWorkers {
         let attempt = self.attempts.remove(&ticket).ok_or(StopReason::Ended)?;
         let stopped = attempt.stop.get().copied();
         if stopped.is_none() {
+            if attempt.is_resumed {
+                self.outcomes
+                    .note_end_of_resumed(attempt.id, attempt.number(), now);
+            }
             if let Some(mark) = attempt.mark.filter(|_| attempt.announce_at.is_some()) {
                 self.outcomes
                     .announce(attempt.id, (attempt.number(), mark), outcome.clone(), now);

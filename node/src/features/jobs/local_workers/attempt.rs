@@ -41,6 +41,7 @@ pub(super) struct Attempt {
     pub(super) stopping: Option<(Instant, Outcome)>,
     /// Set if the job's record has this mark, so that the agent can resume the attempt.
     pub(super) mark: Option<Mark>,
+    pub(super) is_resumed: bool,
     /// When to report again that it was resumed here. None once its owner knows that.
     pub(super) announce_at: Option<Instant>,
 }
@@ -70,6 +71,7 @@ impl Attempt {
             stop_timeout: STOP_TIMEOUT,
             stopping: None,
             mark: None,
+            is_resumed: false,
             announce_at: None,
         }
     }

@@ -21,6 +21,9 @@ pub(crate) struct Outcomes {
     /// The resumed attempts that have ended before their owners knew this node. Beyond [`UNCLAIMED_MAX`] or
     /// [`BYTES_MAX`], a further outcome reaches only the holder that has supplied the job's record.
     unclaimed: BTreeMap<(JobId, u32), Unclaimed>,
+    /// When each resumed attempt has ended. All schedulers have heard of it, so a second owner may claim it after
+    /// the first has stored its outcome. Beyond [`DENIED_MAX`], that owner waits for the agent.
+    resumed: BTreeMap<(JobId, u32), Instant>,
 }
 
 #[derive(Debug)]
@@ -59,6 +62,12 @@ impl Outcomes {
         self.forget_old(since);
     }
 
+    pub(super) fn note_end_of_resumed(&mut self, id: JobId, attempt: u32, now: Instant) {
+        if self.resumed.len() < DENIED_MAX {
+            self.resumed.insert((id, attempt), now);
+        }
+    }
+
     /// Keeps the outcome of a resumed attempt until its owner claims it, or no longer waits for the agent.
     pub(super) fn announce(
         &mut self,
@@ -85,6 +94,8 @@ impl Outcomes {
     pub(super) fn announcements(&mut self, now: Instant) -> impl Iterator<Item = Report> {
         self.unclaimed
             .retain(|_, unclaimed| now < unclaimed.since + EXCLUSIVE_WAIT);
+        self.resumed
+            .retain(|_, ended| now < *ended + EXCLUSIVE_WAIT);
         let all = self.unclaimed.iter_mut();
         all.filter(move |(_, unclaimed)| unclaimed.announce_at <= now)
             .map(move |((id, attempt), unclaimed)| {
@@ -143,13 +154,17 @@ impl Outcomes {
                 now,
             );
         }
-        self.of(id, attempt).unwrap_or_else(|| {
-            if self.denied.len() >= DENIED_MAX {
-                self.denied.pop_first();
-            }
-            self.denied.insert((id, attempt), scheduler.clone());
-            Outcome::Lost
-        })
+        let has_ended = self.resumed.contains_key(&(id, attempt));
+        let outcome = self.of(id, attempt);
+        outcome
+            .or(has_ended.then_some(Outcome::Released))
+            .unwrap_or_else(|| {
+                if self.denied.len() >= DENIED_MAX {
+                    self.denied.pop_first();
+                }
+                self.denied.insert((id, attempt), scheduler.clone());
+                Outcome::Lost
+            })
     }
 
     /// Returns whether the claim of another scheduler, which runs the job again, has overtaken this offer.
