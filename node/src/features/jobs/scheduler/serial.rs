@@ -136,6 +136,13 @@ impl Serial {
             let introduction = Replication::HasPeer(node.clone(), incarnation);
             ledger.effects.before_commit.send(asker, introduction);
         }
+        // A node that has started during a partition does not know which nodes its side misses.
+        for absent in rounds::absent_peers(ledger, self.newcomers.names()) {
+            let known = ledger.peers.incarnation(&absent);
+            let incarnation = known.max(self.newcomers.incarnation(&absent));
+            let introduction = Replication::HasPeer(absent, incarnation.unwrap_or_default());
+            ledger.effects.before_commit.send(node, introduction);
+        }
         let heads = self
             .lines
             .iter()
@@ -300,7 +307,8 @@ impl Serial {
             self.unreviewed
                 .extend(lines.filter_map(|(id, line)| line.ignore_copies_of(&node).then_some(*id)));
         }
-        let confirmed = if rounds::may_be_cut_off(ledger, &self.holders_at_start) {
+        let expected = self.holders_at_start.iter().chain(self.newcomers.names());
+        let confirmed = if rounds::may_be_cut_off(ledger, expected) {
             0
         } else {
             self.rounds.confirmed()

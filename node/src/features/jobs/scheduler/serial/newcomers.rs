@@ -1,7 +1,7 @@
-//! The nodes that have started beyond this node's reach, and that only its peers have met.
+//! The nodes that only this node's peers have met, because they or this node have started during a partition.
 //!
 //! Such a node may have serial jobs, even if its former incarnation has left in good order. So rounds ask for
-//! its heads until it has a channel, or for one hold.
+//! its heads, and it counts as absent, until it has a channel or for one hold.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,7 @@ impl Newcomers {
         node: &NodeId,
         incarnation: Incarnation,
     ) -> bool {
-        let named = self.0.get(node).map(|newcomer| newcomer.incarnation);
-        let known = named.max(ledger.peers.incarnation(node));
+        let known = self.incarnation(node).max(ledger.peers.incarnation(node));
         let is_new = known < Some(incarnation) && self.0.len() < COUNT_MAX;
         if is_new {
             let named_at = ledger.moment.now;
@@ -51,6 +50,10 @@ impl Newcomers {
     pub(super) fn expire(&mut self, ledger: &Ledger<'_>) {
         self.0
             .retain(|_, newcomer| ledger.moment.now < newcomer.named_at + ledger.peers.hold);
+    }
+
+    pub(super) fn incarnation(&self, node: &NodeId) -> Option<Incarnation> {
+        Some(self.0.get(node)?.incarnation)
     }
 
     pub(super) fn has(&self, node: &NodeId) -> bool {

@@ -167,10 +167,13 @@ impl Rounds {
 
 /// Whether this node may be on the smaller side of an outage that has not lasted for the hold yet. The
 /// other side goes on with its turns, so this side must wait.
-pub(super) fn may_be_cut_off(ledger: &Ledger<'_>, holders_at_start: &[NodeId]) -> bool {
+pub(super) fn may_be_cut_off<'a>(
+    ledger: &'a Ledger<'_>,
+    expected: impl IntoIterator<Item = &'a NodeId>,
+) -> bool {
     let now = ledger.moment.now;
     let peers = &ledger.peers;
-    let absent = absent_peers(ledger, holders_at_start);
+    let absent = absent_peers(ledger, expected);
     let present = peers.connected().count() + 1;
     !ledger.knows_peers()
         || ledger
@@ -182,7 +185,7 @@ pub(super) fn may_be_cut_off(ledger: &Ledger<'_>, holders_at_start: &[NodeId]) -
 }
 
 /// Returns the nodes that are awaited, among the former peers and these others.
-fn absent_peers<'a>(
+pub(super) fn absent_peers<'a>(
     ledger: &'a Ledger<'_>,
     others: impl IntoIterator<Item = &'a NodeId>,
 ) -> BTreeSet<NodeId> {
