@@ -63,6 +63,10 @@ impl Agent {
         let (number, session, inbox) = session::open(node, (host, agent), options, journal)?;
         let (reading, is_reading) = watch::channel(Some(Duration::ZERO));
         let acknowledges = agent % 2 == 0;
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the plan of a run bounds its messages"
+        )]
         let (topics, received) = mpsc::unbounded_channel();
         let reader = read(
             inbox,

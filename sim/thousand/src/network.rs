@@ -89,6 +89,10 @@ fn number(addr: SocketAddr) -> u16 {
 impl Network {
     /// Adds a host, in place of its earlier incarnation.
     pub(crate) fn connect(&self, run: NodeRun) -> (Endpoint, Pipe) {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "it holds only the packets that are in flight"
+        )]
         let (inbox, flights) = mpsc::unbounded_channel();
         let host = Host {
             run: run.clone(),

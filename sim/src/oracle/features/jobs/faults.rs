@@ -60,6 +60,8 @@ pub(super) struct Faults {
     removed: BTreeSet<usize>,
     /// When a node has last started while another host was removed.
     start_after_removal: Option<Duration>,
+    /// When the present node of each host has started.
+    pub(super) starts: BTreeMap<usize, Duration>,
     /// Whether a node has ended while another one was frozen or did not reach it.
     has_missed_departure: bool,
     /// Whether anything else has gone wrong.
@@ -123,6 +125,7 @@ impl Faults {
             has_had_hand_over: false,
             removed: BTreeSet::new(),
             start_after_removal: None,
+            starts: BTreeMap::new(),
             has_missed_departure: false,
             has_other_faults: !plan.expiring.is_empty(),
             lost_stores: Vec::new(),
@@ -165,6 +168,7 @@ impl Faults {
                         self.absences.insert((peer, host), Some(due_at_peers));
                     }
                 }
+                self.starts.insert(host, now);
                 self.removed.remove(&host);
                 if !self.removed.is_empty() {
                     self.start_after_removal = Some(now);
@@ -240,7 +244,8 @@ impl Faults {
                 for peer in (0..self.hosts).filter(|peer| *peer != host) {
                     if peers.contains(&peer) || self.is_retired(peer, truth) {
                         let due = self.absences.remove(&(host, peer)).flatten();
-                        let is_congested = self.have_paths_changed && self.floods > 0;
+                        let is_congested =
+                            self.have_paths_changed && (self.floods > 0 || self.is_cut);
                         let may_not_greet = is_congested || truth.hosts[peer].frozen;
                         self.recovered.extend(due.filter(|_| may_not_greet));
                     } else {

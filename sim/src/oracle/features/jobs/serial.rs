@@ -23,6 +23,8 @@ pub(super) struct Serial {
     /// The times of all events at which that was so.
     apart_at: BTreeSet<Duration>,
     is_partitioned: bool,
+    /// When a side has last had several nodes, of which none is old enough to have heard of the other side.
+    new_side_at: Option<Duration>,
     pub(super) tally: Tally,
 }
 
@@ -48,6 +50,22 @@ impl Serial {
             _ => {}
         }
         self.is_partitioned = is_partitioned;
+        if let Some(partition) = self
+            .partitions
+            .last()
+            .filter(|_| is_partitioned && is_apart)
+        {
+            let is_new = |host: usize| faults.starts[&host] + SETTLE > partition.start;
+            let is_new_side = |host: usize| {
+                let mut peers = hosts()
+                    .filter(|peer| faults.reaches(host, *peer))
+                    .peekable();
+                is_new(host) && peers.peek().is_some() && peers.all(is_new)
+            };
+            if hosts().any(is_new_side) {
+                self.new_side_at = Some(now);
+            }
+        }
     }
 
     /// Checks that it is the turn of a job whose run begins now.
@@ -164,6 +182,7 @@ impl Serial {
                     .any(|partition| coincide(at, partition.start))
         });
         job.may_have_twin(faults, truth)
+            || self.new_side_at >= Some(since)
             || faults.has_restored_since(job.submits[0].at)
             || may_lack_holder
             || partitions.any(|partition| faults.has_outage_in(partition))
