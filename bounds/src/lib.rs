@@ -1,5 +1,5 @@
 //! Values of settings: numbers and durations whose bounds are part of their type, and [addresses](address).
-//! A [`TokenBucket`] bounds a rate.
+//! A [`TokenBucket`] bounds a rate, and [accounts] share the resources of a node among its clients.
 //!
 //! Building a value, in code or from a file, fails if it is out of bounds. Code that receives a
 //! value does not have to check it again.
@@ -25,6 +25,7 @@
 //! # Ok::<(), tidings_bounds::CountError>(())
 //! ```
 
+pub mod accounts;
 pub mod address;
 mod count;
 #[cfg(feature = "schemars")]

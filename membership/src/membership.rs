@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tidings_bounds::accounts::Capacity;
 use tidings_identity::{ClusterName, Incarnation, NodeId, NodeRun};
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::yield_now;
@@ -136,6 +137,10 @@ impl Membership {
         let mut gossip =
             Gossip::start(config, local_run, cluster, keyring.clone(), pipe, events).await?;
         gossip.announce_lacking(lacking)?;
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the reader of each link has at most three events waiting"
+        )]
         let (streams, stream_events) = mpsc::unbounded_channel();
         let token = token.child_token();
         let shared = Arc::new(Shared {
@@ -206,6 +211,12 @@ impl Membership {
         let entry = MemberEntry::new(member, profile);
         let joined = self.shared.views.join(scope, pattern, entry, 0);
         joined.inspect_err(|error| self.note_refusal(error))
+    }
+
+    /// Returns this node's room for memberships, and how much of it is used.
+    pub fn capacity(&self) -> Capacity {
+        let (used, size) = self.shared.views.fill();
+        Capacity::of(size).with_used(used)
     }
 
     /// Creates an empty share of this node's room for memberships.

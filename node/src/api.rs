@@ -111,12 +111,14 @@ pub mod errors {
 /// | avoid reporting "no responders" just after the start | [`Session::seek_subscriber`] |
 /// | keep a session that stands for no agent out of lists | [`Session::unlist`] |
 /// | count its buffers in the node's memory budget | [`Session::hold`] |
+/// | charge a client for anything else that it holds | [`Session::account`], [`Node::account`] |
 /// | let a client read again what its connection has lost | [`ResumableInbox`](crate::gateway::ResumableInbox) |
 /// | tell clients where the other nodes listen | [`Node::announce_listeners`], [`watch_listeners`](Node::watch_listeners) |
 /// | call the same gateway on another node | [`Node::call`], [`calls`](Node::calls) |
 /// | serve TLS on the port for peers | [`Node::guests`] |
 /// | run tasks that end with the node | [`Node::spawn`], [`spawn_draining`](Node::spawn_draining) |
 pub mod gateway {
+    pub use tidings_bounds::accounts::{Account, Capacity, Charge, Refusal};
     pub use tidings_membership::{
         CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError, ListenerWatch,
     };
@@ -179,6 +181,7 @@ pub mod kept {
 ///
 /// Start at [`Node::stats`], [`Node::links`] and [`Node::trace`].
 pub mod monitoring {
+    pub use tidings_bounds::accounts::{Accounts, Owner, Resource, Shortage};
     pub use tidings_membership::{Fault as GossipFault, Limit as MembershipLimit, ReachedLimit};
     pub use tidings_transport::{
         Carried, Checkup, Diagnosis, LinkInfo, LinkNumber, LinkPath, LinkUp, MissingLink,

@@ -29,7 +29,6 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
-use tidings_transport::Budget;
 use tokio::sync::Semaphore;
 
 use self::agents::listing::LISTINGS_MAX;
@@ -74,13 +73,13 @@ impl Features {
         changes: Changes,
         feeds: Arc<InboundFeeds>,
         #[cfg(feature = "jobs")] jobs: Arc<Router>,
-        budget: &Arc<Budget>,
+
         clock: Clock,
     ) -> Self {
         let last_values = Arc::new(LastValues::new(clock));
         Self {
             agent_listings: Semaphore::new(LISTINGS_MAX),
-            assured: AssuredMessages::new(broker, budget),
+            assured: AssuredMessages::new(broker),
             barriers: Arc::default(),
             changes: Arc::new(changes),
             feeds,

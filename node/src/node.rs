@@ -38,6 +38,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tidings_bounds::accounts::Accounts;
 use tidings_identity::{ClusterName, Identity, Incarnation, NodeId, Revocations, Validity};
 use tidings_membership::{
     DescribeError, GossipError, Member, NodeSummary, Pattern, ReachedLimit, Scope, Topic,
@@ -378,6 +379,12 @@ impl Node {
     /// those because of which a peer has refused something of this node.
     pub fn reached_limits(&self) -> Vec<ReachedLimit> {
         self.inner.sessions.membership.reached_limits()
+    }
+
+    /// Returns the accounts of the node's clients. They show how much clients make the node hold, and the
+    /// resources for which it has recently had no room.
+    pub fn accounts(&self) -> &Arc<Accounts> {
+        self.inner.sessions.accounts()
     }
 
     /// Returns what the node has done since it started.

@@ -37,6 +37,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use tidings_bounds::accounts::{Account, Accounts, Capacity, Charge, Owner, Refusal, Resource};
 use tidings_identity::SignedPolicy;
 use tidings_membership::{
     AgentName, MemberId, MemberIds, Membership, MembershipQuota, Metadata, Pattern, QueueGroup,
@@ -154,6 +155,7 @@ pub(crate) struct Sessions {
     /// None for a node on its own.
     pub(crate) transport: Option<Transport>,
     pub(crate) limits: Limits,
+    /// The node's own access to its memory budget, and through it to all accounts.
     pub(crate) budget: Arc<Budget>,
     pub(crate) clock: Clock,
     /// Until this time, the node may not know all subscribers on other nodes. None for a node
@@ -175,8 +177,7 @@ pub(crate) struct Sessions {
     pub(crate) calls: CallReceivers,
     pub(crate) claims: Arc<Claims>,
     /// Sends ended sessions with many memberships or waiting messages to the task that cleans them
-    /// up. Their number is bounded by `sessions_max`, because a session counts as open until the
-    /// task is done with it.
+    /// up.
     pub(crate) ended: mpsc::UnboundedSender<(Arc<SessionState>, Remains)>,
 }
 
@@ -203,6 +204,8 @@ pub(crate) struct SessionState {
     /// Whether lists of agents show it.
     is_listed: AtomicBool,
     mailbox: Arc<Mailbox>,
+    /// Leads to the account that pays for everything that the session makes the node hold.
+    budget: Arc<Budget>,
     pub(crate) congestion: Congestion,
     /// Whether it has ended. It subscribes to nothing and publishes nothing from then on.
     pub(crate) ended: AtomicBool,
@@ -230,12 +233,21 @@ struct Subscriptions {
     /// The metadata of those memberships that have any.
     metadata: HashMap<MemberId, Metadata>,
     share: MembershipQuota,
+    /// Follows `share`.
+    charge: Charge,
 }
 
-/// The number of a session's claims, and the room that their tickets take.
+impl Subscriptions {
+    fn update_charge(&mut self) {
+        self.charge.set(self.share.bytes());
+    }
+}
+
+/// A session's claims, and the room that their tickets take.
 #[derive(Debug, Default)]
 struct ClaimUsage {
-    count: usize,
+    /// Each ticket has a clone. That of an abandoned claim stays until its TTL has passed.
+    tickets: Arc<()>,
     /// The bytes that their subscriptions will count.
     bytes: usize,
     share: MembershipQuota,
@@ -255,12 +267,18 @@ impl Sessions {
     ) -> Result<(Session, Inbox), OpenError> {
         let slot = options.access.reserve_slot()?;
         let grant = Grant::new(&options.access, &self.broker.counters);
-        let mailbox = Arc::new(Mailbox::new(options.mailbox, &self.budget));
+        let account = self.accounts().open(match options.access.name() {
+            "" => Owner::Connection(options.agent.as_ref().map_or("", AgentName::as_str).into()),
+            _ => options.access.owner(),
+        });
+        let charge = self.charge_session(&account, &options.access)?;
+        let budget = Arc::new(self.budget.for_account(Arc::clone(&account)));
+        let mailbox = Arc::new(Mailbox::new(options.mailbox, &budget));
         if let Some(user) = options.access.user() {
             options.agent = Some(user.agent().clone());
             mailbox.disable_backpressure();
         }
-        let state = self.open.open(|id| SessionState {
+        let state = self.open.open(charge, |id| SessionState {
             id,
             node: Arc::clone(self),
             routes: self.broker.routes(&options.scope),
@@ -276,12 +294,14 @@ impl Sessions {
             is_listed: AtomicBool::new(true),
             agent: options.agent,
             mailbox: Arc::clone(&mailbox),
+            budget,
             congestion: options.congestion,
             ended: AtomicBool::new(false),
             subscriptions: Mutex::new(Subscriptions {
                 made: HashMap::new(),
                 metadata: HashMap::new(),
                 share: self.membership.share(),
+                charge: account.charge_unchecked(Resource::Memberships, 0),
             }),
             claims: Mutex::default(),
             last_change: AtomicU64::new(0),
@@ -305,6 +325,25 @@ impl Sessions {
         Ok((Session { state }, inbox))
     }
 
+    fn charge_session(&self, account: &Arc<Account>, access: &Access) -> Result<Charge, OpenError> {
+        let max = self.limits.sessions_max.get();
+        let own_max = access.sessions_max().unwrap_or(usize::MAX);
+        let charge = account.charge(
+            Resource::Sessions,
+            1,
+            Capacity::of(max).for_account(own_max),
+        );
+        charge.map_err(|refusal| match refusal {
+            _ if self.has_stopped() => OpenError::NodeStopped,
+            Refusal::OwnLimit => OpenError::TooManyOfIdentity { max: own_max },
+            Refusal::KeptForOthers | Refusal::Full => OpenError::TooMany { max },
+        })
+    }
+
+    pub(crate) fn accounts(&self) -> &Arc<Accounts> {
+        self.budget.account().accounts()
+    }
+
     /// Makes the schemas of the topic descriptions in the current view apply.
     pub(crate) fn apply_descriptions(&self) {
         self.features.schemas.follow(&self.membership.view());
@@ -318,6 +357,12 @@ impl Sessions {
     pub(crate) fn next_member(&self) -> MemberId {
         let unix_ms = self.clock.unix_ms();
         self.member_ids.lock().next(unix_ms)
+    }
+}
+
+impl SessionState {
+    pub(crate) fn account(&self) -> &Arc<Account> {
+        self.budget.account()
     }
 }
 

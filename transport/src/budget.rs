@@ -1,17 +1,19 @@
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// A bound on the bytes that may wait on a node, shared by all mailboxes, lanes and client buffers.
+use tidings_bounds::accounts::{Account, Accounts, Capacity, Owner, Resource::WaitingBytes};
+
+/// One account's access to the bytes that may wait on a node, in mailboxes, lanes and client buffers.
 ///
-/// A holder asks before it grows, and may grow only while it holds no more than is left free. So
+/// A holder asks before it grows, and may grow only while it holds no more than its account may still take. So
 /// one holder alone gets at most half, two get a third each, and n get one part in n + 1: the
-/// largest always gives way first. An eighth is reserved for holders that hold nothing yet.
+/// largest always gives way first. The last eighth is for accounts that hold little, and for holders that hold
+/// nothing yet. Users with signed tokens may have half together.
 ///
 /// Bytes that are taken without asking count as well, so the total can exceed the bound.
 #[derive(Debug)]
 pub struct Budget {
     bytes_max: usize,
-    held: AtomicUsize,
+    account: Arc<Account>,
 }
 
 /// One holder's part of a [`Budget`]. Dropping it gives back all its bytes.
@@ -25,12 +27,24 @@ pub struct BudgetShare {
 }
 
 impl Budget {
-    /// Creates a budget of `bytes_max` bytes.
+    /// Creates a budget of `bytes_max` bytes, with the node's own account among new accounts.
     pub fn new(bytes_max: usize) -> Self {
+        let account = Arc::<Accounts>::default().open(Owner::Node);
+        Self { bytes_max, account }
+    }
+
+    /// Returns the same budget for another of the node's accounts.
+    pub fn for_account(&self, account: Arc<Account>) -> Self {
         Self {
-            bytes_max,
-            held: AtomicUsize::new(0),
+            bytes_max: self.bytes_max,
+            account,
         }
+    }
+
+    /// Returns the account that pays.
+    #[inline]
+    pub fn account(&self) -> &Arc<Account> {
+        &self.account
     }
 
     /// Returns a new part of the budget, which holds nothing yet.
@@ -42,15 +56,19 @@ impl Budget {
         }
     }
 
-    /// Returns the number of bytes that are held.
+    /// Returns the number of bytes that all accounts hold.
     pub fn held(&self) -> usize {
-        self.held.load(Relaxed)
+        self.account.accounts().held(WaitingBytes)
     }
 
     /// Returns whether a holder of `holding` bytes may take `bytes` more.
     pub fn admits(&self, holding: usize, bytes: usize) -> bool {
         let free = self.free(holding);
-        bytes <= free && holding <= free
+        let is_admitted = bytes <= free && holding <= free;
+        if !is_admitted {
+            self.account.report_shortage(WaitingBytes);
+        }
+        is_admitted
     }
 
     /// Returns the size up to which a holder of `holding` bytes may grow: the point where it holds
@@ -61,21 +79,23 @@ impl Budget {
 
     /// Takes `bytes` from the budget, whether they are free or not.
     pub fn take(&self, bytes: usize) {
-        self.held.fetch_add(bytes, Relaxed);
+        self.account.add(WaitingBytes, bytes, bytes);
     }
 
     /// Gives `bytes` back to the budget.
     pub fn give_back(&self, bytes: usize) {
-        self.held.fetch_sub(bytes, Relaxed);
+        self.account.subtract(WaitingBytes, bytes, bytes);
     }
 
     fn free(&self, holding: usize) -> usize {
-        let set_aside = if holding > 0 {
-            self.bytes_max / SET_ASIDE
-        } else {
-            0
+        let part = self.bytes_max / 32;
+        // A greedy account stops at 28 parts, and its empty holders at 29. The last two are for the empty holders of others.
+        let (shared, reserve) = match holding {
+            0 => (self.bytes_max - 3 * part, 3 * part),
+            _ => (self.bytes_max - 4 * part, 2 * part),
         };
-        (self.bytes_max - set_aside).saturating_sub(self.held())
+        let capacity = Capacity::with_reserve(shared, reserve).for_users((shared + reserve) / 2);
+        self.account.room(WaitingBytes, capacity)
     }
 }
 
@@ -117,8 +137,6 @@ impl Drop for BudgetShare {
     }
 }
 
-/// One part in this many is reserved for holders that hold nothing.
-const SET_ASIDE: usize = 8;
 const PIECE_BYTES: usize = 4 << 10;
 
 #[cfg(test)]
@@ -163,10 +181,10 @@ mod tests {
     }
 
     #[test]
-    fn share_of_a_lone_holder_stays_the_same_while_it_fills() {
+    fn lone_holder_can_fill_its_share_once_it_holds_as_much_as_the_reserve() {
         let budget = Arc::new(Budget::new(BYTES_MAX));
         let mut part = budget.part();
-        part.set(PIECE_BYTES);
+        part.set(BYTES_MAX / 16);
         let share = part.share();
         fill(&mut part, 1_000);
         assert!(part.share().abs_diff(share) <= PIECE_BYTES);

@@ -139,6 +139,11 @@ impl Ledger {
         bytes - self.footprint.name_bytes() <= self.buckets * packed_bytes_max(BUCKET_BYTES_MAX)
     }
 
+    /// Returns the bytes that the memberships have, and the most that they may have.
+    pub(crate) fn fill(&self) -> (usize, usize) {
+        (self.footprint.bytes(), packed_bytes_max(self.bytes_max()))
+    }
+
     fn bytes_max(&self) -> usize {
         match self.needs_checkpoints {
             true => self.bytes_max.min(CHECKPOINT_BYTES_MAX),

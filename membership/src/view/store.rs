@@ -88,6 +88,10 @@ impl ViewStore {
         self.ledger.lock().footprint.name_bytes()
     }
 
+    pub(crate) fn fill(&self) -> (usize, usize) {
+        self.ledger.lock().fill()
+    }
+
     /// Whether the memberships of this node fit into a checkpoint that may take `share` bytes on a peer.
     pub(crate) fn fits_checkpoint(&self, share: usize) -> bool {
         self.ledger.lock().fits_checkpoint(share)

@@ -187,20 +187,20 @@ impl Message {
     }
 }
 
-/// The number of mailboxes in which a message waits. It does not count when messages
-/// are compared, and a clone starts at zero.
+/// The number of mailboxes in which a message waits, with those of users apart. It does not count when
+/// messages are compared, and a clone starts at zero.
 #[derive(Debug, Default)]
-pub(crate) struct MailboxCount(AtomicU32);
+pub(crate) struct MailboxCount([AtomicU32; 2]);
 
 impl MailboxCount {
-    /// Counts one more mailbox. Returns true if it is the first.
-    pub(crate) fn enter(&self) -> bool {
-        self.0.fetch_add(1, Relaxed) == 0
+    /// Counts one more mailbox. Returns true if it is the first of its kind.
+    pub(crate) fn enter(&self, is_of_user: bool) -> bool {
+        self.0[usize::from(is_of_user)].fetch_add(1, Relaxed) == 0
     }
 
-    /// Counts one mailbox less. Returns true if it was the last.
-    pub(crate) fn leave(&self) -> bool {
-        self.0.fetch_sub(1, Relaxed) == 1
+    /// Counts one mailbox less. Returns true if it was the last of its kind.
+    pub(crate) fn leave(&self, is_of_user: bool) -> bool {
+        self.0[usize::from(is_of_user)].fetch_sub(1, Relaxed) == 1
     }
 }
 

@@ -3,18 +3,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tidings_bounds::accounts::Charge;
 
 /// Identifies a session within one run of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SessionId(u64);
 
-/// The open sessions by id, up to a limit.
+/// The open sessions by id. Each is charged to its account until it is removed.
 #[derive(Debug)]
 pub(crate) struct Registry<S> {
-    open: Mutex<HashMap<SessionId, Weak<S>>>,
+    open: Mutex<HashMap<SessionId, (Weak<S>, Charge)>>,
     /// The id of the last session. It changes under the lock only.
     last: AtomicU64,
-    max: usize,
     /// Set once the node leaves. From then on no session is opened and nothing is broadcast.
     stopped: AtomicBool,
 }
@@ -23,8 +23,10 @@ pub(crate) struct Registry<S> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The limit `sessions_max` is reached.
-    #[error("the node already has {max} open sessions, its limit (sessions_max)")]
+    /// The limit `sessions_max` is reached, or the remaining sessions are kept for other identities.
+    #[error(
+        "the node has no room for another session of this client: it allows {max} in all (sessions_max)"
+    )]
     TooMany {
         /// The limit.
         max: usize,
@@ -55,33 +57,34 @@ impl SessionId {
 }
 
 impl<S> Registry<S> {
-    pub(crate) fn new(max: usize) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             open: Mutex::default(),
             last: AtomicU64::new(0),
-            max,
             stopped: AtomicBool::new(false),
         }
     }
 
     /// Makes a session and registers it until it is removed.
-    pub(crate) fn open(&self, make: impl FnOnce(SessionId) -> S) -> Result<Arc<S>, OpenError> {
+    pub(crate) fn open(
+        &self,
+        charge: Charge,
+        make: impl FnOnce(SessionId) -> S,
+    ) -> Result<Arc<S>, OpenError> {
         let mut open = self.open.lock();
         // Checked under the lock, so that `stop` finds every session that was opened before.
         if self.is_stopped() {
             return Err(OpenError::NodeStopped);
         }
-        if open.len() >= self.max {
-            return Err(OpenError::TooMany { max: self.max });
-        }
+
         let id = SessionId(self.last.fetch_add(1, Relaxed) + 1);
         let session = Arc::new(make(id));
-        open.insert(id, Arc::downgrade(&session));
+        open.insert(id, (Arc::downgrade(&session), charge));
         Ok(session)
     }
 
     pub(crate) fn get(&self, id: SessionId) -> Option<Arc<S>> {
-        self.open.lock().get(&id)?.upgrade()
+        self.open.lock().get(&id)?.0.upgrade()
     }
 
     pub(crate) fn remove(&self, id: SessionId) {
@@ -90,7 +93,9 @@ impl<S> Registry<S> {
 
     pub(crate) fn all(&self) -> Vec<Arc<S>> {
         let open = self.open.lock();
-        open.values().filter_map(Weak::upgrade).collect()
+        open.values()
+            .filter_map(|(session, _)| session.upgrade())
+            .collect()
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -101,7 +106,9 @@ impl<S> Registry<S> {
     pub(crate) fn stop(&self) -> Vec<Arc<S>> {
         let open = self.open.lock();
         self.stopped.store(true, Relaxed);
-        open.values().filter_map(Weak::upgrade).collect()
+        open.values()
+            .filter_map(|(session, _)| session.upgrade())
+            .collect()
     }
 
     /// Whether the node is leaving or has left.

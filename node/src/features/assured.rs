@@ -12,14 +12,14 @@ pub(crate) mod outcome;
 mod outcome_tracker;
 mod pending;
 pub(crate) mod quorum;
-mod receiver;
+pub(crate) mod receiver;
 pub(crate) mod tracker;
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
 use self::outcome::{AssuredOptions, Outcomes};
@@ -37,7 +37,6 @@ pub struct Assured {
     members: usize,
     done: oneshot::Receiver<Outcomes>,
     timeout: Pin<Box<Sleep>>,
-    _user_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Assured {
@@ -45,7 +44,6 @@ impl Assured {
         tracker: Arc<AssuredTracker>,
         accepted: Accepted,
         options: AssuredOptions,
-        user_permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
         Self {
             tracker,
@@ -53,7 +51,6 @@ impl Assured {
             members: accepted.members,
             done: accepted.done,
             timeout: Box::pin(sleep(options.timeout.get())),
-            _user_permit: user_permit,
         }
     }
 

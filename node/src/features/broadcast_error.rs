@@ -95,7 +95,7 @@ pub enum BroadcastError {
     )]
     RulesMissing,
     /// The session or the node has too many open assured messages.
-    #[error("{max} assured messages are open, which is the limit")]
+    #[error("too many assured messages are open: the limit is {max}")]
     TooManyAssured {
         /// The limit.
         max: usize,

@@ -93,8 +93,7 @@ impl<T: Serialize + DeserializeOwned> CallBody for T {
     }
 }
 
-/// The calls of one kind that other nodes make. Each link has at most 32 open calls, so the queue
-/// needs no bound of its own.
+/// The calls of one kind that other nodes make.
 #[derive(Debug)]
 pub struct Calls<C>(mpsc::UnboundedReceiver<Arrived>, PhantomData<fn() -> C>);
 
@@ -171,6 +170,10 @@ impl CallReceivers {
 
     /// Returns the calls of this name.
     pub(crate) fn open<C>(&self, name: &str) -> Calls<C> {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "each link has at most 32 open calls"
+        )]
         let (sender, calls) = mpsc::unbounded_channel();
         self.by_name.lock().insert(name.to_owned(), sender);
         Calls(calls, PhantomData)

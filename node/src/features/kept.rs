@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::{Mutex, RwLockWriteGuard};
+use tidings_bounds::accounts::{Account, Capacity, Charge, Resource};
 use tidings_membership::{Pattern, Scope, Topic};
 use tracing::warn;
 
@@ -30,10 +31,10 @@ use crate::core::mailbox::publisher_id::PublisherId;
 use crate::core::message::Message;
 use crate::core::message::batch::Batch;
 use crate::core::routing::routes::{Matching, Routes};
-use crate::features::last_values::LastValues;
 use crate::features::last_values::life::Life;
 use crate::features::last_values::map::{LastValueMap, Merged};
 use crate::features::last_values::value::Value;
+use crate::features::last_values::{KEPT_BYTES_MAX, KEPT_MAX, LastValues};
 
 /// Stores kept messages, and hands them and their copies to the broker.
 #[derive(Debug)]
@@ -65,13 +66,17 @@ impl KeptMessages {
     pub(crate) fn publish(
         &self,
         routes: &Routes,
-        publisher: Publisher,
+        (publisher, account): (Publisher, &Arc<Account>),
         mut message: Message,
         keep: Keep,
     ) -> Result<Dispatch, KeepError> {
         let (mut map, now) = (self.values.kept.write(), self.values.now_us());
         let life = keep.life(map.get(&routes.scope, &message.topic), now);
         let value = Value::of(&routes.scope, &message, &self.broker.node, life);
+        let charges = match keep {
+            Keep::Clear => Vec::new(),
+            Keep::For(_) => charge(account, &map, &value, now)?,
+        };
         match map.insert(value, now) {
             Merged::Full => return Err(KeepError::Full),
             Merged::Invalid => return Err(KeepError::TooLarge(message.size_bytes())),
@@ -80,6 +85,7 @@ impl KeptMessages {
             // version is unknown for frames that wait for the first link.
             _ => message.set_frame_headers(life.add_to(&message.headers)),
         }
+        map.set_charges(&routes.scope, &message.topic, charges);
         self.recent
             .lock()
             .add(routes.scope.clone(), message.topic.clone(), life.set);
@@ -213,6 +219,48 @@ impl KeptMessages {
         let mailboxes = &self.broker.mailboxes;
         mailboxes.push(&arrival, subscribers, ignore, dispatch);
     }
+}
+
+/// Charges an account for a new value. Only its growth beyond the topic's present value needs room.
+fn charge(
+    account: &Arc<Account>,
+    map: &LastValueMap,
+    value: &Value,
+    now: u64,
+) -> Result<Vec<Charge>, KeepError> {
+    let old = map
+        .get(&value.scope, &value.topic)
+        .filter(|old| !old.life.is_over(now));
+    let limits = [
+        (
+            Resource::KeptMessages,
+            KEPT_MAX,
+            1,
+            usize::from(old.is_some()),
+        ),
+        (
+            Resource::KeptBytes,
+            KEPT_BYTES_MAX,
+            value.bytes(),
+            old.map_or(0, Value::bytes),
+        ),
+    ];
+    let charges =
+        limits
+            .into_iter()
+            .enumerate()
+            .map(|(index, (resource, max, amount, replaced))| {
+                let growth = amount.saturating_sub(replaced);
+                let capacity = |now| Capacity::of(max).with_used(map.fill(now)[index]);
+                // Expired values give way, but it takes time to count them.
+                if growth > account.room(resource, capacity(None)) {
+                    account
+                        .check(resource, growth, capacity(Some(now)))
+                        .map_err(|_| KeepError::Full)?;
+                }
+                Ok(account.charge_unchecked(resource, amount))
+            });
+    charges.collect()
 }
 
 impl Stored<'_> {

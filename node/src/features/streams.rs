@@ -28,6 +28,9 @@ pub(crate) mod stream_writer;
 pub(crate) mod wire;
 
 use std::fmt::Debug;
+use std::sync::Arc;
+
+use tidings_bounds::accounts::Account;
 
 use self::local_streams::LocalStreams;
 use crate::core::access::grant::Grant;
@@ -38,6 +41,8 @@ use crate::core::routing::routes::Routes;
 pub(crate) trait StreamSession: Debug + Send + Sync {
     fn streams(&self) -> &LocalStreams;
     fn routes(&self) -> &Routes;
+
+    fn account(&self) -> &Arc<Account>;
     /// The session's permissions; none if it may do everything.
     fn grant(&self) -> Option<&Grant>;
     /// Whether the session has ended, or its node.

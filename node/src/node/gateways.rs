@@ -1,8 +1,10 @@
 //! The parts of a node's API that only gateways need.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::Account;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{ClientListeners, ListenerWatch, Pattern, Scope, Topic};
 use tidings_transport::Guest;
@@ -25,6 +27,12 @@ impl Node {
     /// If the port cannot be opened, or the node runs on its own.
     pub fn guests(&self) -> io::Result<mpsc::Receiver<Guest>> {
         self.transport().ok_or(io::ErrorKind::Unsupported)?.guests()
+    }
+
+    /// Returns the account of an identity on this node, for something that belongs to no session. All callers
+    /// without an identity get the same one.
+    pub fn account(&self, access: &Access) -> Arc<Account> {
+        self.accounts().open(access.owner())
     }
 
     /// Checks the rights of an operation that depend on no topic. A session checks the others.

@@ -107,6 +107,7 @@ impl Node {
         #[cfg(feature = "jobs")]
         let (jobs, job_inputs) = Service::new(
             &broker,
+            budget.account().accounts(),
             setup.jobs,
             config.data_dir.as_deref(),
             &config.jobs,
@@ -119,7 +120,6 @@ impl Node {
             InboundFeeds::new(incarnation, &broker, config.links.hold.get()),
             #[cfg(feature = "jobs")]
             Arc::clone(&jobs.router),
-            &budget,
             clock.clone(),
         ));
         features.schemas.set_incomplete(stored.lacks_rules());
@@ -127,6 +127,10 @@ impl Node {
         let kept_file = config.data_dir.as_deref().map(load_kept);
 
         // The links and the membership. If either fails, the guard ends the tasks that were started.
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "each peer may have 32 open questions"
+        )]
         let (to_answer, questions) = mpsc::unbounded_channel();
         let network = Network {
             config: &config,
@@ -153,6 +157,10 @@ impl Node {
         // The sessions.
         let has_seeds = !config.seeds.is_empty() || !stored.peers.is_empty();
         let (polls, long_polls) = LongPolls::new();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a session counts towards `sessions_max` until the task is done with it"
+        )]
         let (ended, ended_sessions) = mpsc::unbounded_channel();
         let token = unfinished.disarm();
         let bound = config.data_dir.as_deref().map(fence_bound::load);
@@ -176,7 +184,7 @@ impl Node {
             features,
             membership,
             transport,
-            open: Registry::new(limits.sessions_max.get()),
+            open: Registry::new(),
             joins_until: has_seeds.then(|| Instant::now() + JOIN_MAX),
             applied_policy: Mutex::default(),
             has_policy: CancellationToken::new(),

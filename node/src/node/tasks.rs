@@ -75,6 +75,10 @@ impl Node {
             return;
         };
         self.spawn_cluster_state(transport, stored);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "each peer may have 32 open questions"
+        )]
         let (stream_questions, about_streams) = mpsc::unbounded_channel();
         self.spawn(serving::serve(
             about_streams,

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use tidings_bounds::accounts::{Capacity, Charge, Resource};
 use tidings_membership::{MemberId, MembershipQuota, Profile, Topic};
 
 use super::errors::SubscribeError;
-use super::{Session, SessionState, SubscribeOptions};
+use super::{ClaimUsage, Session, SessionState, SubscribeOptions};
 use crate::core::access::grant::Grant;
 use crate::core::access::permissions::Denied;
 use crate::features::claims::error::ClaimError;
@@ -94,7 +95,7 @@ impl Session {
         // Ending the session and reviewing its rights take this lock too, so neither misses the claim.
         let mut usage = state.claims.lock();
         let member = state
-            .admit_subscription(&pattern, &Profile::default(), &mut { usage.count }, &mut {
+            .admit_subscription(&pattern, &Profile::default(), &mut usage.count(), &mut {
                 usage.bytes
             })
             .map_err(refusal)?;
@@ -104,12 +105,15 @@ impl Session {
             scope: self.scope().clone(),
             topic: topic.clone(),
         };
-        let entered =
-            state
-                .node
-                .claims
-                .enter(key, &name, state.agent.clone(), &options, &mut usage.share)?;
-        usage.count += 1;
+        let charges = (state.charge_claim()?, Arc::clone(&usage.tickets));
+        let entered = state.node.claims.enter(
+            key,
+            &name,
+            state.agent.clone(),
+            &options,
+            &mut usage.share,
+            (state.account(), Box::new(charges)),
+        )?;
         usage.bytes += state.bytes_of_claim(topic);
         Ok(Claim {
             session: Arc::clone(state),
@@ -242,7 +246,7 @@ impl Drop for Claim {
             false => session.node.claims.release(self.key),
         }
         let mut usage = session.claims.lock();
-        usage.count -= 1;
+
         usage.bytes -= session.bytes_of_claim(&self.topic);
         usage.share.give_back(
             &session.routes.scope,
@@ -268,14 +272,30 @@ impl SessionState {
         });
     }
 
+    /// Abandoned claims outlive their sessions, so an identity gets twice as many as its sessions can have.
+    fn charge_claim(&self) -> Result<Charge, ClaimError> {
+        let sessions_max = self.access.sessions_max().unwrap_or(usize::MAX);
+        let max = sessions_max.saturating_mul(2 * self.subscriptions_max());
+        let charge =
+            self.account()
+                .charge(Resource::Claims, 1, Capacity::UNLIMITED.for_account(max));
+        charge.map_err(|_| ClaimError::Full(format!("the identity has {max} claims, including those whose TTL has yet to pass, which is its limit")))
+    }
+
     fn bytes_of_claim(&self, topic: &Topic) -> usize {
         MembershipQuota::bytes_of(&self.routes.scope, &topic.into(), &Profile::default())
     }
 
     fn revoke_claims(&self, reason: impl Fn(&Name) -> Option<ClaimError>) {
-        if self.claims.lock().count > 0 {
+        if self.claims.lock().count() > 0 {
             self.node.claims.revoke_of(self.id.number(), reason);
         }
+    }
+}
+
+impl ClaimUsage {
+    fn count(&self) -> usize {
+        Arc::strong_count(&self.tickets) - 1
     }
 }
 

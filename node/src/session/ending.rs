@@ -154,7 +154,13 @@ impl SessionState {
             return None;
         }
         let memberships = std::mem::take(&mut subscriptions.made);
+        subscriptions.charge.set(0);
         drop(subscriptions);
+        if let Some(user) = self.access.user() {
+            memberships
+                .values()
+                .for_each(|subscription| user.count_leave(&subscription.pattern));
+        }
         self.end_claims();
         #[cfg(feature = "jobs")]
         if self.has_worked.load(SeqCst) {

@@ -33,6 +33,12 @@ pub enum SubscribeError {
         /// The limit.
         max: usize,
     },
+    /// A [user](crate::access::User) has as many memberships in this topic as it may have.
+    #[error("this user has subscribed to this topic {max} times on this node, which is the limit")]
+    TooManyInTopic {
+        /// The limit.
+        max: usize,
+    },
     /// The limit `membership_bytes_per_session_max` would be exceeded.
     #[error(
         "the memberships of the session would have {bytes} bytes, \

@@ -1,8 +1,10 @@
 //! The parts of a session's API that only gateways need.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use tidings_membership::{Metadata, Pattern, Profile, QueueGroup};
+use tidings_bounds::accounts::Account;
+use tidings_membership::{Metadata, Pattern, Profile, QueueGroup, Topic};
 use tidings_transport::BudgetShare;
 
 use super::errors::{BroadcastError, SubscribeError};
@@ -84,6 +86,17 @@ impl Session {
         admitted.map(drop)
     }
 
+    /// Returns the [tags](crate::SubscribeOptions::tag) of the session's subscriptions that get the messages of
+    /// this topic outside a queue group. It does not read the session's other subscriptions.
+    pub fn tags_of(&self, topic: &Topic) -> Vec<u64> {
+        let routes = self.state.routes.read();
+        let matching = routes.matching(topic);
+        let own = matching
+            .local()
+            .filter(|subscriber| subscriber.session == self.state.id);
+        own.map(|subscriber| subscriber.tag).collect()
+    }
+
     /// Leaves the session out of [lists of agents](crate::Node::agents). This is for sessions that
     /// stand for no agent, such as one that a gateway shares among its callers.
     pub fn unlist(&self) {
@@ -93,7 +106,12 @@ impl Session {
     /// Reserves a part of the bytes that may wait on the node (`waiting_bytes_max` of [`Limits`](crate::config::Limits)).
     /// For callers that buffer data for the session outside its mailbox, as gateways do.
     pub fn hold(&self) -> BudgetShare {
-        self.state.node.budget.part()
+        self.state.budget.part()
+    }
+
+    /// Returns the account that pays for the session. A gateway charges it for whatever else it holds for the client.
+    pub fn account(&self) -> &Arc<Account> {
+        self.state.account()
     }
 
     /// Delivers the node's answer to a request of the agent. For [gateways](crate::gateway).

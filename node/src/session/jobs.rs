@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use tidings_bounds::accounts::Account;
 use tidings_membership::{Pattern, Scope, Topic};
 
 use super::{Session, SessionState};
@@ -403,6 +404,10 @@ impl WorkerSession for SessionState {
 
     fn grant(&self) -> Option<Arc<Grant>> {
         self.grant.clone()
+    }
+
+    fn account(&self) -> &Arc<Account> {
+        self.account()
     }
 
     fn result_bytes_max(&self) -> usize {

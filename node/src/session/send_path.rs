@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
+use tidings_bounds::accounts::{Capacity, Resource};
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Pattern};
 
@@ -24,6 +25,7 @@ use crate::core::routing::inbox_locations::is_inbox;
 use crate::features::assured::Assured;
 use crate::features::assured::outcome::AssuredOptions;
 use crate::features::assured::quorum;
+use crate::features::assured::receiver::RECORDS_MAX;
 use crate::features::changes::is_change;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::{error::JobError, options::SubmitOptions, submitting::Submitted};
@@ -119,8 +121,14 @@ impl SessionState {
         options: AssuredOptions,
         skips_itself: bool,
     ) -> Result<Assured, BroadcastError> {
-        let permit = self.access.begin_pending();
-        let permit = permit.map_err(|max| BroadcastError::TooManyAssured { max })?;
+        let own_max = self.access.pending_max();
+        let capacity = Capacity::of(RECORDS_MAX).for_account(own_max);
+        let charge = self
+            .account()
+            .charge(Resource::AssuredMessages, 1, capacity);
+        let charge = charge.map_err(|_| BroadcastError::TooManyAssured {
+            max: own_max.min(RECORDS_MAX),
+        })?;
         self.admit(&mut message, false)?;
         let view = self.node.membership.view();
         let mut members = view.members(&self.routes.scope, &Pattern::from(&message.topic));
@@ -137,11 +145,17 @@ impl SessionState {
         };
         let assured = &self.node.features.assured;
         let message = Arc::new(message);
-        let (accepted, dispatch) =
-            assured.publish(&self.routes, publisher, &message, options, members, &view)?;
+        let (accepted, dispatch) = assured.publish(
+            &self.routes,
+            (publisher, charge, Arc::clone(&self.budget)),
+            &message,
+            options,
+            members,
+            &view,
+        )?;
         self.settle(dispatch);
         let tracker = Arc::clone(&assured.tracker);
-        Ok(Assured::new(tracker, accepted, options, permit))
+        Ok(Assured::new(tracker, accepted, options))
     }
 
     /// Submits a job, through the same stages. Its receipt comes once it is stored.
@@ -161,7 +175,7 @@ impl SessionState {
             }
         }
         let jobs = &self.node.features.jobs;
-        let room = jobs.make_room(&message, options, self.node.clock.unix())?;
+        let room = jobs.make_room(self.account(), &message, options, self.node.clock.unix())?;
         self.require_publish(&message.topic)?;
         self.admit(&mut message, false)?;
         let _annotations = self.annotate(&mut message, false);
@@ -262,7 +276,7 @@ impl SessionState {
         };
         self.stamp(&mut message);
         let kept = &self.node.features.kept;
-        Ok(kept.publish(&self.routes, publisher, message, keep)?)
+        Ok(kept.publish(&self.routes, (publisher, self.account()), message, keep)?)
     }
 
     fn send_to_node(

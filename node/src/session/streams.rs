@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::{Account, Capacity, Charge, Resource};
 use tidings_membership::Topic;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::{Session, SessionState};
@@ -157,7 +157,7 @@ impl Session {
         let after = after.cloned();
         async move {
             state.check_name_reader(&name.topic)?;
-            let _permit = state.begin_reading()?;
+            let _charge = state.begin_reading()?;
             let node = &state.node;
             Arc::clone(node).joined().await;
             let search = node.naming.directory.find(&name, after.as_ref(), wait);
@@ -191,7 +191,7 @@ impl Session {
         async move {
             let name = id.name().ok_or(FollowError::Unnamed)?;
             state.check_name_reader(name)?;
-            let _permit = state.begin_reading()?;
+            let _charge = state.begin_reading()?;
             if let Some(grant) = &state.grant {
                 grant.publish_all(&name.into())?;
             }
@@ -221,9 +221,12 @@ impl Session {
 }
 
 impl SessionState {
-    fn begin_reading(&self) -> Result<Option<OwnedSemaphorePermit>, FollowError> {
-        let permit = self.access.begin_pending();
-        permit.map_err(|max| FollowError::TooManyOfUser { max })
+    fn begin_reading(&self) -> Result<Charge, FollowError> {
+        let max = self.access.pending_max();
+        let charge =
+            self.account()
+                .charge(Resource::Reads, 1, Capacity::UNLIMITED.for_account(max));
+        charge.map_err(|_| FollowError::TooManyOfUser { max })
     }
 
     /// Follows the output of a job. The caller has checked the right to see the job.
@@ -243,7 +246,13 @@ impl SessionState {
         needs_permission: bool,
     ) -> Result<Following, FollowError> {
         let node = &self.node;
-        let remote = || RemoteStream::new(&node.features.feeds, node.membership.node_views());
+        let remote = || {
+            RemoteStream::new(
+                &node.features.feeds,
+                node.membership.node_views(),
+                self.account(),
+            )
+        };
         Following::open(
             Arc::<Self>::clone(self),
             id,
@@ -285,6 +294,10 @@ impl StreamSession for SessionState {
 
     fn routes(&self) -> &Routes {
         &self.routes
+    }
+
+    fn account(&self) -> &Arc<Account> {
+        self.account()
     }
 
     fn grant(&self) -> Option<&Grant> {

@@ -7,9 +7,11 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
+use tidings_bounds::accounts::{Refusal, Resource};
 use tidings_identity::NodeRun;
 use tidings_membership::{
-    MemberId, MembershipQuota, Metadata, Pattern, Profile, QueueGroup, Topic,
+    JoinError, MemberId, MembershipQuota, Metadata, Pattern, Profile, QueueGroup, Topic,
+    UpdateError,
 };
 
 use super::errors::{PresenceError, SubscribeError, UnsubscribeError};
@@ -305,15 +307,22 @@ impl SessionState {
             let queue = queue.cloned();
             let subscription = Subscription { pattern, queue };
             if let Err(error) = joined {
+                self.account().report_shortage(Resource::Memberships);
                 refused.push((subscription, member));
                 errors.insert(member, error);
                 continue;
+            }
+            if let Some(user) = self.access.user() {
+                user.count_join(&subscription.pattern);
             }
             subscriptions.made.insert(member, subscription);
             if !profile.metadata.is_empty() {
                 let metadata = profile.metadata.clone();
                 subscriptions.metadata.insert(member, metadata);
             }
+        }
+        if !subscriptions.made.is_empty() {
+            subscriptions.update_charge();
         }
         self.end_memberships(&refused);
         let mut result = |member| match errors.remove(&member) {
@@ -351,22 +360,46 @@ impl SessionState {
         if self.ended.load(Relaxed) || self.mailbox.closed().is_some() {
             return Err(SubscribeError::Ended);
         }
-        let (max, grant) = (limits.subscriptions_per_session_max.get(), &self.grant);
-        let max = grant
-            .as_ref()
-            .map_or(max, |grant| grant.subscriptions_max(max));
+        let max = self.subscriptions_max();
         if *count >= max {
             return Err(SubscribeError::TooMany { max });
         }
-        let sum = *bytes + MembershipQuota::bytes_of(&self.routes.scope, pattern, profile);
+        // Everybody who watches a topic gets all its members.
+        if let Some((user, sessions_max)) = self.access.user().zip(self.access.sessions_max())
+            && user.memberships_in(pattern) >= 2 * sessions_max
+        {
+            return Err(SubscribeError::TooManyInTopic {
+                max: 2 * sessions_max,
+            });
+        }
+        let more = MembershipQuota::bytes_of(&self.routes.scope, pattern, profile);
+        let sum = *bytes + more;
         let max = self
             .access
             .membership_bytes_max(limits.membership_bytes_per_session_max.get());
         if sum > max {
             return Err(SubscribeError::TooManyBytes { bytes: sum, max });
         }
+        self.check_room(more)
+            .map_err(|left| JoinError::Crowded { bytes: sum, left })?;
         (*count, *bytes) = (*count + 1, sum);
         Ok(self.node.next_member())
+    }
+
+    pub(super) fn subscriptions_max(&self) -> usize {
+        let max = self.node.limits.subscriptions_per_session_max.get();
+        let grant = self.grant.as_ref();
+        grant.map_or(max, |grant| grant.subscriptions_max(max))
+    }
+
+    /// Checks that more bytes of memberships leave room for other accounts. The error is the room for this one.
+    fn check_room(&self, bytes: usize) -> Result<(), usize> {
+        let (account, capacity) = (self.account(), self.node.membership.capacity());
+        match account.check(Resource::Memberships, bytes, capacity) {
+            Err(Refusal::KeptForOthers) => Err(account.room(Resource::Memberships, capacity)),
+            // Membership knows the exact size, and refuses what does not fit.
+            _ => Ok(()),
+        }
     }
 
     /// The subscriber that the routes store for a subscription to this pattern.
@@ -404,6 +437,10 @@ impl SessionState {
         subscriptions.metadata.remove(&member);
         let (scope, share) = (&self.routes.scope, &mut subscriptions.share);
         share.give_back(scope, &subscribed.pattern, &profile);
+        subscriptions.update_charge();
+        if let Some(user) = self.access.user() {
+            user.count_leave(&subscribed.pattern);
+        }
         Some(subscribed)
     }
 
@@ -483,8 +520,11 @@ impl SessionState {
         if after > before && bytes > max {
             return Err(PresenceError::TooManyBytes { bytes, max });
         }
+        self.check_room(after.saturating_sub(before))
+            .map_err(|left| UpdateError::Crowded { left })?;
         let (share, membership) = (&mut subscriptions.share, &self.node.membership);
         membership.update_within(share, scope, pattern, members, &metadata)?;
+        subscriptions.update_charge();
         self.record_change();
         for member in members {
             if metadata.is_empty() {

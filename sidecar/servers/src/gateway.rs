@@ -123,6 +123,7 @@ impl Gateway {
             clients,
             tls: tls.map(Arc::new),
             slots: acceptor::slots(slots),
+            slots_max: slots,
         })))
     }
 

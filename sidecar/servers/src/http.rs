@@ -110,7 +110,7 @@ pub(crate) fn serve_all(
     let acceptor = Acceptor::new(listener, acceptor::slots(connections));
     let builder = LongAnswerPool::new();
     let publishers = Arc::<PublisherSessions>::default();
-    let watchers = LongRequestSlots::among(connections);
+    let watchers = LongRequestSlots::among(node, connections);
     if config.metrics.has_names() {
         // The first call starts the counting.
         node.usage();

@@ -1,10 +1,11 @@
-//! Reads the parts of an MCP message that a JSON parser loses: the id of a message that it rejects,
-//! and the digits of long numbers. It is public only for the `tidings` program.
+//! Reads the parts of a message that a JSON parser loses: the id of an MCP message that it rejects, the digits
+//! of long numbers, and deeply nested values. It is public only for the `tidings` program.
 
 use std::iter::from_fn;
 
 use memchr::memchr2;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -111,6 +112,22 @@ struct Arguments<'a> {
     payload: &'a RawValue,
 }
 
+/// Parses the answer of a node. It may have a client's metadata or payload a few levels down, and that alone can
+/// be as deep as the parser's own limit allows.
+pub fn parse_answer<T: DeserializeOwned>(json: impl AsRef<[u8]>) -> serde_json::Result<T> {
+    let json = json.as_ref();
+    let mut depths = tokens(json).scan(0, |depth, token| {
+        *depth += i32::from(matches!(token, b"{" | b"[")) - i32::from(matches!(token, b"}" | b"]"));
+        Some(*depth)
+    });
+    let mut parser = serde_json::Deserializer::from_slice(json);
+    if depths.all(|depth| depth <= ANSWER_DEPTH_MAX) {
+        parser.disable_recursion_limit();
+    }
+    let answer = T::deserialize(&mut parser)?;
+    parser.end().map(|()| answer)
+}
+
 /// Formats JSON like every other payload. The parser sees only the index of each number.
 fn compact(json: &[u8]) -> Option<String> {
     let mut numbers = Vec::new();
@@ -161,6 +178,7 @@ fn is_number(token: &[u8]) -> bool {
     matches!(token[0], b'-' | b'0'..=b'9')
 }
 
+const ANSWER_DEPTH_MAX: i32 = 128 + 16;
 const PARSE_ERROR: i32 = -32700;
 const INVALID_REQUEST: i32 = -32600;
 const NOT_A_REQUEST: &str = "a request must be a JSON object with `jsonrpc` set to \"2.0\", a string or \

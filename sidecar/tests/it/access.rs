@@ -392,6 +392,7 @@ async fn connected(
     options: ConnectOptions,
     server: &TestServer,
 ) -> (async_nats::Client, mpsc::UnboundedReceiver<String>) {
+    #[expect(clippy::disallowed_methods, reason = "a test causes only a few events")]
     let (sender, events) = mpsc::unbounded_channel();
     let options = options.event_callback(move |event| {
         let sender = sender.clone();

@@ -5,16 +5,17 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
+use tidings_bounds::accounts::Owner;
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Pattern, Scope, Topic};
-use tokio::sync::OwnedSemaphorePermit;
+
 use tracing::field::display;
 use tracing::info;
 
 use super::compiled_permissions::{CompiledPermissions, Target};
 use super::permissions::{Denied, Permissions, Visibility};
 use super::rights::{Right, Rights};
-use super::user::{MEMBERSHIP_BYTES_MAX, User};
+use super::user::{MEMBERSHIP_BYTES_MAX, PENDING_MAX, User};
 use crate::core::message::sender::Sender;
 use crate::core::registry::OpenError;
 use crate::core::stats::Counters;
@@ -78,7 +79,7 @@ pub(crate) trait Holder: fmt::Debug + Send + Sync {
     fn withdraw(self: Arc<Self>);
 }
 
-/// Counts one session towards the limit of its access, until it is dropped.
+/// Lists one session among those of its access, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct SessionSlot {
     identity: Arc<AccessState>,
@@ -216,10 +217,17 @@ impl Access {
         self.0.as_ref()?.user.as_ref()
     }
 
-    /// Counts an operation of a user that occupies a pool of the node, until the permit is dropped.
-    /// Other identities need no permit. The error is the limit.
-    pub(crate) fn begin_pending(&self) -> Result<Option<OwnedSemaphorePermit>, usize> {
-        self.user().map(User::begin_pending).transpose()
+    /// Returns the owner of its account. The default access has no name.
+    pub(crate) fn owner(&self) -> Owner {
+        match self.user() {
+            Some(user) => Owner::User(user.identity().into()),
+            None => Owner::Identity(self.name().into()),
+        }
+    }
+
+    /// Returns how many reads of streams the identity may have at a time, and how many assured messages.
+    pub(crate) fn pending_max(&self) -> usize {
+        self.user().map_or(usize::MAX, |_| PENDING_MAX)
     }
 
     /// Returns the bytes that the memberships of one session may have, if the node allows `max`.
@@ -244,20 +252,12 @@ impl Access {
         let Some(identity) = &self.0 else {
             return Ok(None);
         };
-        let rules = self.rules();
-        let max = rules.and_then(|rules| rules.rights.permissions.sessions_max);
+
         let mut holders = identity.holders.lock();
         if holders.withdrawn {
             return Err(OpenError::Withdrawn);
         }
-        let max = max.map_or(usize::MAX, |max| max.get());
-        let is_within_limit = match &identity.user {
-            Some(user) => user.add_session(max),
-            None => holders.open.len() < max,
-        };
-        if !is_within_limit {
-            return Err(OpenError::TooManyOfIdentity { max });
-        }
+
         holders.last += 1;
         let number = holders.last;
         holders.open.insert(number, None);
@@ -290,9 +290,6 @@ impl SessionSlot {
 impl Drop for SessionSlot {
     fn drop(&mut self) {
         self.identity.holders.lock().open.remove(&self.number);
-        if let Some(user) = &self.identity.user {
-            user.remove_session();
-        }
     }
 }
 

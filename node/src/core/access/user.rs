@@ -1,11 +1,12 @@
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
+#[cfg(feature = "jobs")]
+use tidings_bounds::accounts::Owner;
 use tidings_bounds::{Count, TokenBucket};
-use tidings_membership::AgentName;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tidings_membership::{AgentName, Pattern};
 use tokio::time::Instant;
 
 use super::permissions::{Rules, Visibility};
@@ -24,8 +25,9 @@ use super::rights::Rights;
 /// - never makes a publisher wait;
 /// - cannot keep messages, delay or schedule jobs, describe topics or operate the node.
 ///
-/// Clones share their limits: 64 sessions unless the rights set another number, and 256 followed
-/// streams, searches for streams and assured messages at a time. A session's memberships may have 64 KiB.
+/// On each node, a user may have 64 sessions unless the rights set another number, 256 followed streams and
+/// searches for streams, and 256 assured messages. A session's memberships may have 64 KiB. Clones share a
+/// limit on the memberships in one topic, which is twice that on sessions.
 #[derive(Debug, Clone)]
 pub struct User(Arc<UserState>);
 
@@ -34,8 +36,8 @@ struct UserState {
     identity: String,
     agent: AgentName,
     inbox_prefix: String,
-    sessions: AtomicUsize,
-    pending: Arc<Semaphore>,
+    /// The number of its memberships in each topic or pattern.
+    joined: Mutex<HashMap<Pattern, usize>>,
     changes: Mutex<TokenBucket>,
 }
 
@@ -58,8 +60,7 @@ impl User {
             agent: agent.ok()?,
             inbox_prefix: format!("_INBOX.{identity}."),
             identity,
-            sessions: AtomicUsize::new(0),
-            pending: Arc::new(Semaphore::new(PENDING_MAX)),
+            joined: Mutex::default(),
             changes: Mutex::new(TokenBucket::per_second(CHANGES_PER_SECOND, CHANGES_BURST)),
         })))
     }
@@ -89,13 +90,6 @@ impl User {
         changes.overdrawn_until(now)
     }
 
-    /// Counts an operation until the permit is dropped. The error is the limit.
-    pub(super) fn begin_pending(&self) -> Result<OwnedSemaphorePermit, usize> {
-        Arc::clone(&self.0.pending)
-            .try_acquire_owned()
-            .map_err(|_| PENDING_MAX)
-    }
-
     pub(crate) fn agent(&self) -> &AgentName {
         &self.0.agent
     }
@@ -107,14 +101,29 @@ impl User {
         name.is_some_and(|name| !name.starts_with(['*', '>']))
     }
 
-    /// Counts one more session. Returns false if the user already has `max`.
-    pub(super) fn add_session(&self, max: usize) -> bool {
-        let add = |open| (open < max).then_some(open + 1);
-        self.0.sessions.fetch_update(Relaxed, Relaxed, add).is_ok()
+    pub(crate) fn memberships_in(&self, pattern: &Pattern) -> usize {
+        self.0.joined.lock().get(pattern).copied().unwrap_or(0)
     }
 
-    pub(super) fn remove_session(&self) {
-        self.0.sessions.fetch_sub(1, Relaxed);
+    pub(crate) fn count_join(&self, pattern: &Pattern) {
+        *self.0.joined.lock().entry(pattern.clone()).or_default() += 1;
+    }
+
+    pub(crate) fn count_leave(&self, pattern: &Pattern) {
+        let mut joined = self.0.joined.lock();
+        match joined.get_mut(pattern) {
+            Some(count @ 2..) => *count -= 1,
+            _ => _ = joined.remove(pattern),
+        }
+    }
+}
+
+/// Returns the owner of an account, for an identity of which only the name is known.
+#[cfg(feature = "jobs")]
+pub(crate) fn owner_named(identity: &str) -> Owner {
+    match identity.starts_with(IDENTITY_PREFIX) {
+        true => Owner::User(identity.into()),
+        false => Owner::Identity(identity.into()),
     }
 }
 
@@ -143,7 +152,7 @@ fn shorten(identity: &str) -> String {
 
 /// The limits of a user are small parts of the node's, so that one user cannot shut out the others.
 pub(super) const MEMBERSHIP_BYTES_MAX: usize = 64 << 10;
-const PENDING_MAX: usize = 256;
+pub(super) const PENDING_MAX: usize = 256;
 const CHANGES_PER_SECOND: u64 = 50;
 const CHANGES_BURST: u32 = 500;
 

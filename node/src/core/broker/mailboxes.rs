@@ -26,7 +26,7 @@ pub(crate) struct Mailboxes {
 /// Work for a session that the broker leaves to a task of the node.
 #[derive(Debug)]
 pub(crate) enum SessionTask {
-    /// End the session, because its mailbox has overflowed.
+    /// End the session, because its mailbox has overflowed, or its agent has moved to another node.
     CutOff(SessionId),
     /// Hand over the undelivered messages of the session, because its inbox was dropped.
     InboxDropped(SessionId),
@@ -46,11 +46,19 @@ pub(crate) struct Arrival<'a> {
 }
 
 impl Mailboxes {
-    /// Also returns the queue of the work that is left to a task. Each kind of work occurs once for
-    /// a session, so at most twice as many entries wait as there are sessions.
+    /// Also returns the queue of the work that is left to a task.
     pub(crate) fn new(counters: Arc<Counters>) -> (Self, mpsc::UnboundedReceiver<SessionTask>) {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "each kind of work occurs once for a session, or for each of its attempts"
+        )]
         let (tasks, to_do) = mpsc::unbounded_channel();
         (Self { counters, tasks }, to_do)
+    }
+
+    pub(crate) fn cut_off(&self, session: SessionId) {
+        // Fails only when the node has stopped, and its sessions with it.
+        let _ = self.tasks.send(SessionTask::CutOff(session));
     }
 
     /// Tells the task that a session's inbox was dropped with messages that other members of queue
@@ -181,8 +189,7 @@ impl Mailboxes {
             PushOutcome::CutOff(lost) => {
                 receipt.dropped += 1;
                 counters.dropped_slow_subscriber.fetch_add(lost, Relaxed);
-                // Fails only when the node has stopped, and its sessions with it.
-                let _ = self.tasks.send(SessionTask::CutOff(subscriber.session));
+                self.cut_off(subscriber.session);
             }
             PushOutcome::Closed | PushOutcome::Denied => {}
         }

@@ -41,6 +41,10 @@ impl CreditGate {
     /// Starts without withheld credit. The receiver returns what is withheld, for
     /// [`give`](Self::give).
     pub(crate) fn new(wait_max: Duration) -> (Self, mpsc::UnboundedReceiver<Withholding>) {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "it has at most one entry for each publisher whose credit is withheld"
+        )]
         let (started, to_give) = mpsc::unbounded_channel();
         let withheld = Mutex::default();
         (

@@ -1,14 +1,15 @@
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use tidings_bounds::accounts::Resource::WaitingBytes;
 use tidings_transport::{Budget, BudgetShare};
 
 use crate::core::message::Message;
 
 /// The part of the node's memory budget that the messages in one mailbox take.
 ///
-/// A large payload that waits in several mailboxes is in memory once, and counts
-/// once. A small message counts in each mailbox. The excess is small, and threads
-/// need not share a counter for it.
+/// A large payload that waits in several mailboxes is in memory once, and counts once in the
+/// node's total, or twice if both users and others get it. An account pays for each of its mailboxes.
+/// A small message counts in each mailbox. The excess is small, and threads need not share a counter for it.
 #[derive(Debug)]
 pub(crate) struct BudgetCharge {
     pub(super) budget: Arc<Budget>,
@@ -23,14 +24,22 @@ impl BudgetCharge {
         }
     }
 
+    /// Returns the charge of a mailbox that takes no more messages, which is on nobody's account.
+    pub(super) fn ended() -> Self {
+        static NOTHING: LazyLock<Arc<Budget>> = LazyLock::new(|| Arc::new(Budget::new(0)));
+        Self::new(&NOTHING)
+    }
+
     /// Counts messages that were put into the mailbox.
     pub(crate) fn add<'a>(&mut self, messages: impl IntoIterator<Item = &'a Message>) {
+        let account = self.budget.account();
         let mut held = self.held.bytes();
         for message in messages {
             let (separate, shared) = split_cost(message);
             held += separate;
-            if shared > 0 && message.mailboxes.enter() {
-                self.budget.take(shared);
+            if shared > 0 {
+                let is_first = message.mailboxes.enter(account.is_user());
+                account.add(WaitingBytes, shared, if is_first { shared } else { 0 });
             }
         }
         self.held.set(held);
@@ -38,12 +47,14 @@ impl BudgetCharge {
 
     /// Stops counting messages that were added before.
     pub(crate) fn remove<'a>(&mut self, messages: impl IntoIterator<Item = &'a Message>) {
+        let account = self.budget.account();
         let mut held = self.held.bytes();
         for message in messages {
             let (separate, shared) = split_cost(message);
             held -= separate;
-            if shared > 0 && message.mailboxes.leave() {
-                self.budget.give_back(shared);
+            if shared > 0 {
+                let is_last = message.mailboxes.leave(account.is_user());
+                account.subtract(WaitingBytes, shared, if is_last { shared } else { 0 });
             }
         }
         self.held.set(held);

@@ -55,7 +55,7 @@ pub(crate) struct Addressee {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecvError {
-    /// The session was dropped.
+    /// The session was dropped, or its agent has resumed one of its jobs on another node.
     #[error("the session has ended")]
     Ended,
     /// The mailbox was full, and its policy is to disconnect.

@@ -145,6 +145,8 @@ impl State {
                 _ => lost += 1,
             }
         }
+        // Replaced routes are freed only later, and must not keep the account open through this mailbox.
+        self.charge = BudgetCharge::ended();
         lost
     }
 }

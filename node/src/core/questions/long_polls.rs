@@ -40,8 +40,12 @@ pub(crate) struct LongPoll {
 pub(crate) type PollReply = Result<Bytes, AskError>;
 
 impl LongPolls {
-    /// Also returns the questions for [`send`]. Each one holds a place, which bounds their number.
+    /// Also returns the questions for [`send`].
     pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<LongPoll>) {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "each question holds one of the places"
+        )]
         let (questions, asked) = mpsc::unbounded_channel();
         let places = Arc::new(Semaphore::new(POLLERS_MAX));
         (Self { questions, places }, asked)

@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tidings_bounds::accounts::Charge;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Member, MemberId, View};
 use tidings_transport::{Budget, Peer, Violation};
@@ -47,10 +48,10 @@ pub(crate) struct AssuredMessages {
 type FromPeer = (Arc<Peer>, Arc<PeerReceiver>);
 
 impl AssuredMessages {
-    pub(crate) fn new(broker: &Arc<Broker>, budget: &Arc<Budget>) -> Self {
+    pub(crate) fn new(broker: &Arc<Broker>) -> Self {
         let counters = &broker.counters;
         let ended_members = Arc::<EndedMembers>::default();
-        let tracker = Arc::new(AssuredTracker::new(budget, Arc::clone(broker)));
+        let tracker = Arc::new(AssuredTracker::new(Arc::clone(broker)));
         let weak_tracker = Arc::downgrade(&tracker);
         let node = broker.node.clone();
         let report = move |report: &AssuredControl| {
@@ -73,7 +74,7 @@ impl AssuredMessages {
     pub(crate) fn publish(
         &self,
         routes: &Routes,
-        publisher: Publisher,
+        (publisher, charge, budget): (Publisher, Charge, Arc<Budget>),
         message: &Arc<Message>,
         options: AssuredOptions,
         members: Vec<Member>,
@@ -100,6 +101,8 @@ impl AssuredMessages {
             inbox_location: outgoing.inbox_location.clone(),
             message: Arc::clone(message),
             chosen,
+            _charge: charge,
+            budget,
         };
         let destination = |node: &NodeId| self.destination(node, view);
         let send = |remote: &PeerHandle, recipients: Recipients| {

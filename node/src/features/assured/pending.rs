@@ -1,8 +1,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_bounds::accounts::Charge;
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Scope};
+use tidings_transport::Budget;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -38,6 +40,10 @@ pub(crate) struct AssuredMessage {
     pub(crate) message: Arc<Message>,
     /// The members that were chosen to receive it, one of each queue group.
     pub(crate) chosen: Vec<(NodeId, MemberId)>,
+    /// Counts it among the open messages of the publisher's account.
+    pub(crate) _charge: Charge,
+    /// The publisher's access to the memory budget.
+    pub(crate) budget: Arc<Budget>,
 }
 
 /// The outcome of one pass for the publisher's previous message to the same node.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Member, MemberId};
-use tidings_transport::{Budget, BudgetShare};
+
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +25,7 @@ use super::node_delivery::{Destination, NodeDelivery};
 use super::outcome::{AssuredOptions, MemberOutcome, Outcome, Outcomes};
 use super::outcome_tracker::OutcomeTracker;
 use super::pending::{AssuredMessage, PendingAssured, Predecessor};
-use super::receiver::{MEMBERS_MAX, PeerReceiver, RECORDS_MAX};
+use super::receiver::{MEMBERS_MAX, PeerReceiver};
 use crate::core::broker::Broker;
 use crate::core::broker::envelope::{AssuredHeader, MemberIdBytes, Recipients};
 use crate::core::mailbox::publisher_id::PublisherId;
@@ -33,8 +33,8 @@ use crate::core::registry::SessionId;
 use crate::core::routing::peer_handle::PeerHandle;
 use crate::features::broadcast_error::BroadcastError;
 
-/// The open messages of a node: up to [`OPEN_PER_SESSION_MAX`] of a session, [`RECORDS_MAX`] in all
-/// with [`MEMBERS_MAX`] members, and a share of the node's memory budget. Any more are refused.
+/// The open messages of a node: up to [`OPEN_PER_SESSION_MAX`] of a session, and [`MEMBERS_MAX`] members in all.
+/// Each is charged to its publisher's account, with its bytes. Any more are refused.
 #[derive(Debug)]
 pub(crate) struct AssuredTracker {
     state: Mutex<State>,
@@ -49,8 +49,6 @@ struct State {
     /// In the order in which they were published.
     open: BTreeMap<u64, PendingAssured>,
     sequences: HashMap<NodeId, PeerSequence>,
-    /// The bytes of all open messages.
-    held: BudgetShare,
 }
 
 /// The messages that are sent to one node.
@@ -76,13 +74,12 @@ pub(crate) struct Accepted {
 }
 
 impl AssuredTracker {
-    pub(crate) fn new(budget: &Arc<Budget>, broker: Arc<Broker>) -> Self {
+    pub(crate) fn new(broker: Arc<Broker>) -> Self {
         Self {
             state: Mutex::new(State {
                 last: 0,
                 open: BTreeMap::new(),
                 sequences: HashMap::new(),
-                held: budget.part(),
             }),
             broker,
             added: Notify::new(),
@@ -148,8 +145,7 @@ impl AssuredTracker {
             }
             open.deliveries.push(Some(delivery));
         }
-        let bytes = state.held.bytes() + open.cost();
-        state.held.set(bytes);
+        open.assured.budget.take(open.cost());
         let is_settled = open.outcomes.is_settled();
         state.open.insert(id, open);
         if is_settled {
@@ -257,13 +253,10 @@ impl State {
         let session = new.assured.publisher.session;
         let of_session = self.open.values();
         let of_session = of_session.filter(|open| open.assured.publisher.session == session);
-        for (open, max) in [
-            (of_session.count(), OPEN_PER_SESSION_MAX),
-            (self.open.len(), RECORDS_MAX),
-        ] {
-            if open >= max {
-                return Err(BroadcastError::TooManyAssured { max });
-            }
+        if of_session.clone().count() >= OPEN_PER_SESSION_MAX {
+            return Err(BroadcastError::TooManyAssured {
+                max: OPEN_PER_SESSION_MAX,
+            });
         }
         let members = new.outcomes.len();
         let others = self.open.values().map(|open| open.outcomes.len());
@@ -271,7 +264,11 @@ impl State {
             let max = MEMBERS_MAX;
             return Err(BroadcastError::TooManyMembers { members, max });
         }
-        if !self.held.admits(new.cost()) {
+        if !new
+            .assured
+            .budget
+            .admits(of_session.map(PendingAssured::cost).sum(), new.cost())
+        {
             return Err(BroadcastError::NoRoom);
         }
         Ok(())
@@ -313,8 +310,7 @@ impl State {
             return;
         };
         let session = open.assured.publisher.session;
-        let bytes = self.held.bytes() - open.cost();
-        self.held.set(bytes);
+        open.assured.budget.give_back(open.cost());
         for (node, delivery) in open.outcomes.nodes().zip(&open.deliveries) {
             let Some(delivery) = delivery else {
                 continue;

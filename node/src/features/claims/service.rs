@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidings_bounds::accounts::{Account, Charge, Resource};
 use tidings_identity::NodeId;
 use tidings_membership::{
     AgentName, MemberId, Membership, MembershipQuota, Pattern, Profile, Scope, Topic,
@@ -29,6 +31,9 @@ pub(crate) type Status = Result<Option<u64>, ClaimError>;
 
 type Cleanup = Box<dyn FnOnce() + Send>;
 
+/// Whatever counts a claim towards limits. It is dropped with the ticket.
+type Counted = Box<dyn Send>;
+
 pub(crate) struct Claims {
     pub(super) membership: Membership,
     clock: Clock,
@@ -46,6 +51,8 @@ pub(crate) struct Claims {
 pub(super) struct State {
     pub(super) arbiter: Arbiter,
     listeners: BTreeMap<ClaimKey, Listener>,
+    /// The bytes of each ticket, which may outlast its claimant by a TTL.
+    charges: BTreeMap<MemberId, (Charge, Counted)>,
     /// Each ticket has only a few chores, so the limit on memberships bounds this queue.
     pub(super) chores: VecDeque<Chore>,
     /// The questions of peers whose changes have not arrived. Each link allows only a few open questions.
@@ -108,6 +115,7 @@ impl Claims {
             state: Mutex::new(State {
                 arbiter,
                 listeners: BTreeMap::new(),
+                charges: BTreeMap::new(),
                 chores: VecDeque::new(),
                 questions: Vec::new(),
                 phase: Phase::Running,
@@ -125,6 +133,7 @@ impl Claims {
         agent: Option<AgentName>,
         options: &ClaimOptions,
         share: &mut MembershipQuota,
+        (account, counted): (&Arc<Account>, Counted),
     ) -> Result<Entered, ClaimError> {
         let line = check(key, name, options)?;
         let _ = self.is_used.set(());
@@ -140,8 +149,12 @@ impl Claims {
                     .join_within(share, &name.scope, &line, key.1, &profile)
             {
                 state.arbiter.release(key);
+                account.report_shortage(Resource::Memberships);
                 return Err(ClaimError::Full(error.to_string()));
             }
+            let bytes = MembershipQuota::bytes_of(&name.scope, &line, &profile);
+            let charge = account.charge_unchecked(Resource::Memberships, bytes);
+            state.charges.insert(key.1, (charge, counted));
             let (sender, status) = watch::channel(Ok(None));
             state.listeners.insert(
                 key,
@@ -317,7 +330,10 @@ impl Claims {
                     state.chores.push_back(Chore::Update(key, name, terms));
                 }
                 Effect::End(key, reason) => state.end(key, reason),
-                Effect::Withdraw(name, id) => state.chores.push_back(Chore::Withdraw(name, id)),
+                Effect::Withdraw(name, id) => {
+                    state.charges.remove(&id);
+                    state.chores.push_back(Chore::Withdraw(name, id));
+                }
             }
         }
         result

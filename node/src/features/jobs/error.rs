@@ -19,7 +19,7 @@ pub enum JobError {
     Invalid(&'static str),
     /// The node stores as much as a setting of [`JobsConfig`](crate::jobs::JobsConfig) allows.
     #[error(
-        "the node's jobs have reached the limit of {max} (jobs.{setting}); let workers finish some, or raise it"
+        "the node has no room for another job of this client within the limit of {max} (jobs.{setting}); let workers finish some, or raise it"
     )]
     Full {
         /// The name of the setting.
@@ -28,7 +28,9 @@ pub enum JobError {
         max: usize,
     },
     /// The cluster has unfinished jobs with as many serial keys as it may have.
-    #[error("{max} serial keys have unfinished jobs, which is the limit; let workers finish some")]
+    #[error(
+        "the cluster has no room for another serial key of this client within the limit of {max}; let workers finish some"
+    )]
     TooManySerialKeys {
         /// The limit.
         max: usize,
@@ -43,7 +45,7 @@ pub enum JobError {
     #[error("too many requests about jobs are under way on this node; try again shortly")]
     Busy,
     /// The session or the node has as many workers as it may have.
-    #[error("{max} workers are open, which is the limit")]
+    #[error("too many workers are open: the limit is {max}")]
     TooManyWorkers {
         /// The limit.
         max: usize,

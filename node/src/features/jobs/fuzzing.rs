@@ -1,8 +1,10 @@
 //! Invariants that hold for any frame about jobs. Compiled only for tests and fuzzing.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::{Accounts, Owner};
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
@@ -36,7 +38,10 @@ pub fn job_frame(frame: &[u8]) {
         agent: None,
         mark: None,
     };
-    let (worker, _) = workers.add(profile, 1, None).expect("it is the first");
+    let accounts = Arc::<Accounts>::default();
+    let (worker, _) = workers
+        .add(profile, 1, None, &accounts.open(Owner::Node))
+        .expect("it is the first");
     for message in &messages {
         if let JobMessage::Order(order) = message {
             workers.receive(&peer, order.clone(), start);
@@ -67,6 +72,7 @@ pub fn job_frame(frame: &[u8]) {
     for (years, inputs) in (0..).zip([arrival, vec![gone], vec![], vec![]]) {
         let passed = Duration::from_secs(years * 365 * 86_400);
         let moment = Moment {
+            accounts: Arc::clone(&accounts),
             now: start + passed,
             unix: passed,
             congested: BTreeSet::new(),

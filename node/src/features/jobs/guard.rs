@@ -20,7 +20,7 @@ pub struct ScheduledRun {
     pub topic: Topic,
 }
 
-/// The runs that wait for the program's decision. The scheduler bounds their number.
+/// The runs that wait for the program's decision.
 #[derive(Debug)]
 pub(crate) struct ScheduleGuard {
     sender: mpsc::UnboundedSender<Check>,
@@ -32,6 +32,10 @@ type Check = (ScheduledRun, oneshot::Sender<bool>);
 
 impl Default for ScheduleGuard {
     fn default() -> Self {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the scheduler bounds its open checks"
+        )]
         let (sender, receiver) = mpsc::unbounded_channel();
         Self {
             sender,

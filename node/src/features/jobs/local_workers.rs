@@ -14,6 +14,7 @@
 //! A suspended attempt is reported as lost and forgotten, because its job's owner is the one that waits for the agent.
 
 mod attempt;
+mod churn;
 mod outcomes;
 mod outputs;
 mod slots;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::{Account, Capacity, Resource};
 use tidings_identity::NodeId;
 use tidings_membership::Topic;
 use tokio::sync::SetOnce;
@@ -31,6 +33,7 @@ use tokio::time::Instant;
 
 use self::attempt::Attempt;
 pub(super) use self::attempt::{STOP_TIMEOUT, Ticket};
+use self::churn::Churn;
 use self::outcomes::Outcomes;
 use self::outputs::Outputs;
 use self::slots::Worker;
@@ -54,10 +57,14 @@ pub(super) struct LocalWorkers {
     /// By session, the attempt that runs alone. It may outlive its worker.
     running_alone: BTreeMap<u64, Ticket>,
     is_draining: bool,
+    churn: Churn,
     /// The connected schedulers that run release 0.5, and so wait for no agent.
     pub(super) without_marks: BTreeSet<NodeId>,
     pub(super) outcomes: Outcomes,
     pub(super) outputs: Outputs,
+    /// The sessions to end, because their agents have resumed an attempt on another node. Announcements can overtake
+    /// each other, so an agent may still be here. It then reconnects, and resumes its work again.
+    pub(super) left_behind: Vec<u64>,
     last_number: u64,
     /// The reports to send, each to one scheduler or to all.
     pub(super) reports: Vec<(Option<NodeId>, Report)>,
@@ -126,27 +133,39 @@ impl LocalWorkers {
         profile: WorkerProfile,
         session: u64,
         grant: Option<Arc<Grant>>,
+        account: &Arc<Account>,
     ) -> Result<(WorkerNumber, Arc<WorkerSignal>), JobError> {
         let of_session = self
             .workers
             .values()
             .filter(|worker| worker.session == session);
-        for (count, max) in [
-            (self.count(), WORKERS_MAX),
-            (of_session.count(), OF_SESSION_MAX),
-        ] {
-            if count >= max {
-                return Err(JobError::TooManyWorkers { max });
-            }
+        if of_session.count() >= OF_SESSION_MAX {
+            return Err(JobError::TooManyWorkers {
+                max: OF_SESSION_MAX,
+            });
         }
+        let charge = account.charge(Resource::Workers, 1, Capacity::of(WORKERS_MAX));
+        let charge = charge.map_err(|_| JobError::TooManyWorkers { max: WORKERS_MAX })?;
         self.last_number += 1;
-        self.reports
-            .push((None, Report::joined(self.last_number, &profile)));
-        let mut worker = Worker::new(profile, session, grant);
+        match self.churn.must_wait(session) {
+            true => _ = self.churn.unannounced.insert(self.last_number),
+            false => self
+                .reports
+                .push((None, Report::joined(self.last_number, &profile))),
+        }
+        let mut worker = Worker::new(profile, session, grant, charge);
         worker.is_paused = self.is_draining;
         let signal = Arc::clone(&worker.signal);
         self.workers.insert(self.last_number, worker);
         Ok((self.last_number, signal))
+    }
+
+    /// Announces the workers that have had to wait for a tick.
+    pub(super) fn announce_waiting(&mut self) {
+        for number in self.churn.tick() {
+            self.reports
+                .push((None, Report::joined(number, &self.workers[&number].profile)));
+        }
     }
 
     /// Ends a worker. The jobs that it has taken stay with it, and the others go back.
@@ -154,7 +173,12 @@ impl LocalWorkers {
         let Some(mut worker) = self.workers.remove(&number) else {
             return;
         };
-        self.reports.push((None, Report::Left(number)));
+        if !self.churn.unannounced.remove(&number) {
+            self.reports.push((None, Report::Left(number)));
+            if !worker.has_had_job {
+                self.churn.count_wasted(worker.session);
+            }
+        }
         let _ = worker.signal.end.set(reason);
         self.decline(worker.pause(), now);
     }
@@ -261,7 +285,10 @@ impl LocalWorkers {
             if !former.is(number, resumed.mark) || former.stop.initialized() {
                 return Err(*former.stop.get().unwrap_or(&StopReason::Superseded));
             }
-            self.forget_moved(id, now);
+            // The former attempt counts as lost, so that no scheduler ends the job.
+            let ticket = self.by_job[&id];
+            self.stop(ticket, StopReason::Superseded, Outcome::Lost, now);
+            self.end_stop(ticket, now);
         }
         let mut attempt = Attempt {
             worker: resumed.worker,
@@ -280,14 +307,6 @@ impl LocalWorkers {
         self.reports.extend(attempt.announce(now));
         let ticket = self.insert(attempt);
         Ok(self.hand_out(ticket, resumed.task.message(resumed.spec)))
-    }
-
-    /// Takes an attempt from the session that its agent has left. It counts as lost, so that no scheduler ends it.
-    fn forget_moved(&mut self, id: JobId, now: Instant) {
-        if let Some(&ticket) = self.by_job.get(&id) {
-            self.stop(ticket, StopReason::Superseded, Outcome::Lost, now);
-            self.end_stop(ticket, now);
-        }
     }
 
     fn insert(&mut self, attempt: Attempt) -> Ticket {
@@ -497,8 +516,10 @@ impl LocalWorkers {
             self.reports.extend(attempt.running(|other| other == node));
         }
         for (number, worker) in &self.workers {
-            self.reports
-                .push(to_node(Report::joined(*number, &worker.profile)));
+            if !self.churn.unannounced.contains(number) {
+                self.reports
+                    .push(to_node(Report::joined(*number, &worker.profile)));
+            }
         }
     }
 
@@ -555,7 +576,7 @@ impl LocalWorkers {
                     Some(attempt)
                         if attempt.announce_at.is_none() && attempt.stopping.is_none() =>
                     {
-                        self.forget_moved(id, now)
+                        self.left_behind.push(attempt.session)
                     }
                     _ => {}
                 }

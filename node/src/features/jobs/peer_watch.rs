@@ -65,7 +65,7 @@ pub(crate) async fn follow_peers(
             let _ = router.is_ready.set(());
         }
         if next_tick <= Instant::now() {
-            router.workers(|workers, now| workers.tick(now));
+            router.tick_workers();
             next_tick = Instant::now() + TICK;
         }
         let is_waiting = !router.is_ready.initialized() || !router.congested().is_empty();

@@ -229,6 +229,11 @@ impl Spec {
             }
     }
 
+    pub(super) fn identity(&self) -> Option<&str> {
+        let [_, identity, _] = &self.submitter.as_ref()?.names;
+        Some(identity.as_str()).filter(|identity| !identity.is_empty())
+    }
+
     pub(super) fn sender(&self) -> Option<Sender> {
         let Submitter { node, names } = self.submitter.as_ref()?;
         Some(Sender::new(node, names.each_ref().map(String::as_bytes)))

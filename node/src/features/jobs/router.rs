@@ -10,10 +10,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
 use parking_lot::Mutex;
+use tidings_bounds::accounts::Accounts;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Credentials, NodeSummary};
 use tidings_transport::{Peer, Violation};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -27,6 +28,7 @@ use super::seal::Sealer;
 use super::sides::YieldingNodes;
 use super::stats::JobStats;
 use crate::core::broker::Broker;
+use crate::core::registry::SessionId;
 
 /// The entry to the jobs of a node.
 #[derive(Debug)]
@@ -37,8 +39,7 @@ pub(crate) struct Router {
     broker: Arc<Broker>,
     pub(super) sealer: Sealer,
     pub(super) stats: Mutex<JobStats>,
-    /// The bytes of submissions that may wait for their receipts. One more is refused.
-    pub(super) submission_room: Arc<Semaphore>,
+    pub(super) accounts: Arc<Accounts>,
     /// Set when this node or a peer first uses jobs.
     pub(super) is_used: SetOnce<()>,
     /// Set once the channels to the peers that were known at the start exist.
@@ -65,7 +66,7 @@ pub(super) type Queued = (Input, Option<OwnedSemaphorePermit>);
 struct State {
     ends: BTreeMap<NodeId, End>,
     workers: LocalWorkers,
-    /// Submissions and each channel's messages bring their own bounds.
+
     inputs: mpsc::UnboundedSender<Queued>,
     last_number: u64,
     /// The channels that have something to send.
@@ -73,8 +74,12 @@ struct State {
 }
 
 impl Router {
-    pub(crate) fn new(broker: Arc<Broker>) -> (Arc<Self>, Inputs) {
+    pub(crate) fn new(broker: Arc<Broker>, accounts: Arc<Accounts>) -> (Arc<Self>, Inputs) {
         let node = broker.node.clone();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "submissions are charged, each channel has its room, and announcements of workers are paced"
+        )]
         let (inputs, receiver) = mpsc::unbounded_channel();
         let mut state = State {
             ends: BTreeMap::from([(node.clone(), End::default())]),
@@ -90,7 +95,7 @@ impl Router {
             broker,
             sealer: Sealer::default(),
             stats: Mutex::default(),
-            submission_room: Arc::new(Semaphore::new(SUBMITTED_BYTES_MAX)),
+            accounts,
             is_used: SetOnce::new(),
             is_ready: SetOnce::new(),
             awaits_links: AtomicBool::new(false),
@@ -165,6 +170,16 @@ impl Router {
     /// Calls the local workers, and sends their reports.
     pub(super) fn workers<T>(&self, call: impl FnOnce(&mut LocalWorkers, Instant) -> T) -> T {
         self.change(|state| call(&mut state.workers, Instant::now()))
+    }
+
+    pub(super) fn tick_workers(&self) {
+        self.change(|state| {
+            state.workers.tick(Instant::now());
+            // While the scheduler is far behind, further announcements would only pile up.
+            if !state.ends[&self.node].is_behind() {
+                state.workers.announce_waiting();
+            }
+        });
     }
 
     pub(super) fn tell_scheduler(&self, input: Input) {
@@ -290,6 +305,9 @@ impl Router {
         let congested = state.unsent.len();
         let result = change(&mut state);
         state.send_reports();
+        for session in std::mem::take(&mut state.workers.left_behind) {
+            self.broker.mailboxes.cut_off(SessionId::new(session));
+        }
         let State { unsent, ends, .. } = &mut *state;
         unsent.retain(|node| {
             ends.get_mut(node)
@@ -436,5 +454,3 @@ impl State {
             .send((Input::Messages(from.clone(), for_scheduler), room));
     }
 }
-
-pub(super) const SUBMITTED_BYTES_MAX: usize = 64 << 20;

@@ -9,6 +9,7 @@
 //! change to the parts that follow it.
 
 mod answers;
+mod charges;
 mod clock;
 mod delays;
 mod dispatch;
@@ -35,6 +36,7 @@ use tidings_identity::NodeId;
 use tokio::time::Instant;
 
 use self::answers::Answers;
+use self::charges::Charges;
 use self::clock::JobClock;
 use self::delays::Delays;
 use self::dispatch::Dispatch;
@@ -80,6 +82,7 @@ struct Parts {
     hand_over: Option<HandOver>,
     retention: Retention,
     answers: Answers,
+    charges: Charges,
 }
 
 impl Scheduler {
@@ -101,6 +104,7 @@ impl Scheduler {
                 hand_over: None,
                 retention: Retention::new(now),
                 answers: Answers::default(),
+                charges: Charges::default(),
             },
             is_loaded: false,
         }
@@ -335,6 +339,7 @@ impl Parts {
     fn spread(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         while let Some(change) = &ledger.changes.pop_front() {
             self.dispatch.follow(ledger, change)?;
+            self.charges.follow(&ledger.moment.accounts, change);
             self.repair.follow(change);
             self.twins.follow(ledger, change);
             self.answers.follow(ledger, &self.dispatch, change)?;

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidings_bounds::accounts::Accounts;
 use tokio::sync::{SetOnce, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::warn;
@@ -71,13 +72,14 @@ impl Service {
     /// because it would turn every broken link into a takeover.
     pub(crate) fn new(
         broker: &Arc<Broker>,
+        accounts: &Arc<Accounts>,
         setup: ServiceSetup,
         data_dir: Option<&Path>,
         config: &JobsConfig,
         hold: Duration,
         clock: &Clock,
     ) -> (Arc<Self>, Inputs) {
-        let (router, inputs) = Router::new(Arc::clone(broker));
+        let (router, inputs) = Router::new(Arc::clone(broker), Arc::clone(accounts));
         let disk = match setup.storage {
             Storage::DataDirectory => data_dir.map(|dir| Arc::new(Directory(dir.to_owned())) as _),
             Storage::Given(disk) => disk,
@@ -262,6 +264,7 @@ impl Service {
             misses_node: self.router.misses_node.load(Relaxed),
             guard: self.guard.get().cloned(),
             congested: self.router.congested(),
+            accounts: Arc::clone(&self.router.accounts),
         }
     }
 

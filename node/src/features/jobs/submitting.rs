@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::{Account, Capacity, Charge, Resource};
 use tidings_membership::Scope;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::config::DELAY_MAX;
 use super::error::JobError;
@@ -14,7 +15,7 @@ use super::options::{Due, SubmitOptions};
 use super::protocol::{Answer, NewJob, Query};
 use super::queries::Sight;
 use super::record::{Spec, Task};
-use super::router::{Router, SUBMITTED_BYTES_MAX};
+use super::router::Router;
 use super::schedule::START_HEADER;
 use super::scheduler::{Input, Reply, Submission};
 use crate::core::message::Message;
@@ -33,10 +34,11 @@ impl Router {
     /// messages, so that a job which has to be submitted again counts only once towards a rate.
     pub(crate) fn make_room(
         &self,
+        account: &Arc<Account>,
         message: &Message,
         options: &SubmitOptions,
         now: Duration,
-    ) -> Result<OwnedSemaphorePermit, JobError> {
+    ) -> Result<Charge, JobError> {
         let key_bytes = options.job.key.as_ref().map(String::len);
         if key_bytes.is_some_and(|bytes| !(1..=KEY_BYTES_MAX).contains(&bytes)) {
             return Err(JobError::Invalid("the key of a job has 1 to 1,024 bytes"));
@@ -66,9 +68,13 @@ impl Router {
             ));
         }
         let bytes = message.size_bytes() + message.topic.as_str().len() + 512;
-        let room = Arc::clone(&self.submission_room);
-        let room = room.try_acquire_many_owned(bytes.min(SUBMITTED_BYTES_MAX) as u32);
-        room.map_err(|_| JobError::Busy)
+        let bytes = bytes.min(SUBMITTED_BYTES_MAX);
+        // A submitter that is faster than the disk waits here, which is not a shortage to report.
+        let capacity = Capacity::with_reserve(SUBMITTED_BYTES_MAX, SUBMITTED_BYTES_MAX / 4);
+        let has_room = bytes <= account.room(Resource::Submissions, capacity);
+        has_room
+            .then(|| account.charge_unchecked(Resource::Submissions, bytes))
+            .ok_or(JobError::Busy)
     }
 
     /// Passes an admitted job to the scheduler.
@@ -77,7 +83,7 @@ impl Router {
         (session, scope, sender): (u64, &Scope, &Sender),
         mut message: Message,
         options: &SubmitOptions,
-        room: OwnedSemaphorePermit,
+        room: Charge,
     ) -> Submitted {
         let topic = &message.topic;
         let identity = sender.identity.as_deref();
@@ -116,7 +122,7 @@ impl Router {
             job,
             reply: Reply {
                 sender: reply,
-                _room: room,
+                room,
             },
         })));
         Submitted {
@@ -168,5 +174,7 @@ fn start_text(options: &SubmitOptions) -> Option<String> {
     })
 }
 
+/// The bytes of one account's submissions that may wait for their receipts.
+const SUBMITTED_BYTES_MAX: usize = 64 << 20;
 const START_CHARACTERS_MAX: usize = 256;
 const KEY_BYTES_MAX: usize = 1_024;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_bounds::Time;
+use tidings_bounds::accounts::Account;
 use tidings_membership::Pattern;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
@@ -27,6 +28,8 @@ pub(crate) trait WorkerSession: std::fmt::Debug + Send + Sync {
     /// Returns a number that no other session of the node has.
     fn number(&self) -> u64;
     fn grant(&self) -> Option<Arc<Grant>>;
+
+    fn account(&self) -> &Arc<Account>;
     fn result_bytes_max(&self) -> usize;
     /// Records the span of a delivery, if the message is traced.
     fn trace_delivery(&self, message: Message) -> Message;
@@ -89,8 +92,14 @@ impl Worker {
             return Err(JobError::Invalid("a worker has 1 to 4,096 slots"));
         }
         router.begin_use();
-        let (number, signal) =
-            router.workers(|workers, _| workers.add(profile, session.number(), session.grant()))?;
+        let (number, signal) = router.workers(|workers, _| {
+            workers.add(
+                profile,
+                session.number(),
+                session.grant(),
+                session.account(),
+            )
+        })?;
         Ok(Self {
             router: Arc::clone(router),
             session,

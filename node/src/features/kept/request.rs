@@ -45,7 +45,7 @@ pub enum KeepError {
     Clock,
     /// There is no room.
     #[error(
-        "the cluster keeps {KEPT_MAX} messages or {} MiB already: clear some, or let them expire sooner",
+        "the cluster has no room for this client within its {KEPT_MAX} kept messages and {} MiB: clear some, or let them expire sooner",
         KEPT_BYTES_MAX >> 20
     )]
     Full,

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use tidings_bounds::accounts::Charge;
 use tidings_membership::{Pattern, Scope, Topic};
 
 use super::value::Value;
@@ -33,6 +34,8 @@ struct Entry {
     value: Value,
     /// When this node got it.
     stored: u64,
+    /// Empty unless a client of this node has set it.
+    charges: Vec<Charge>,
 }
 
 /// The effect of a value on a map.
@@ -72,6 +75,23 @@ impl LastValueMap {
     /// Returns the number of values that have not expired.
     pub(crate) fn count_live(&self, now: u64) -> usize {
         self.by_expiry.range((now + 1, 0)..).count()
+    }
+
+    /// Returns the number of values and their bytes, without those that have expired by this time.
+    pub(crate) fn fill(&self, now: Option<u64>) -> [usize; 2] {
+        let expired = self.by_expiry.range(..(now.map_or(0, |now| now + 1), 0));
+        let expired = expired.filter_map(|(_, id)| self.value(*id));
+        expired.fold([self.by_id.len(), self.bytes], |[count, bytes], value| {
+            [count - 1, bytes - value.bytes()]
+        })
+    }
+
+    /// Keeps charges for as long as the present value of a topic.
+    pub(crate) fn set_charges(&mut self, scope: &Scope, topic: &Topic, charges: Vec<Charge>) {
+        let id = self.by_key.get(&key(scope, topic.as_str()));
+        if let Some(entry) = id.and_then(|id| self.by_id.get_mut(id)) {
+            entry.charges = charges;
+        }
     }
 
     /// Returns a number that is the same for maps with the same values.
@@ -147,7 +167,11 @@ impl LastValueMap {
         self.by_key.insert(key, id);
         self.checksum ^= id;
         self.bytes += value.bytes();
-        let entry = Entry { value, stored: now };
+        let entry = Entry {
+            value,
+            stored: now,
+            charges: Vec::new(),
+        };
         self.by_expiry.insert((entry.expiry(), id));
         self.by_id.insert(id, entry);
         Merged::New

@@ -84,7 +84,7 @@ impl Value {
     }
 
     /// Returns the bytes that the value counts for in a map and in an answer.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let names = self.sender.iter().flatten().map(String::len);
         FIXED_BYTES + self.topic.as_str().len() + self.content_bytes() + names.sum::<usize>()
     }

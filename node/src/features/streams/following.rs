@@ -3,8 +3,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidings_bounds::accounts::Charge;
 use tidings_membership::Scope;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::StreamSession;
 use super::chunk_log::{StreamEnd, StreamSlice};
@@ -54,7 +54,7 @@ pub struct Following {
     end: Option<StreamEnd>,
     /// None if the stream is on this node.
     remote: Option<Box<RemoteStream>>,
-    _user_permit: Option<OwnedSemaphorePermit>,
+    _charge: Charge,
 }
 
 impl Following {
@@ -63,7 +63,7 @@ impl Following {
         id: &StreamId,
         from: u64,
         needs_permission: bool,
-        user_permit: Option<OwnedSemaphorePermit>,
+        charge: Charge,
         remote: impl FnOnce() -> Result<RemoteStream, FollowError>,
     ) -> Result<Self, FollowError> {
         if needs_permission {
@@ -85,7 +85,7 @@ impl Following {
             confirms_manually: false,
             chunks: VecDeque::new(),
             end: is_gone.then_some(StreamEnd::Aborted),
-            _user_permit: user_permit,
+            _charge: charge,
             remote: match is_here {
                 true => None,
                 false => Some(Box::new(remote()?)),

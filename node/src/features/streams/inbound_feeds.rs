@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tidings_identity::Incarnation;
 use tidings_membership::{Scope, View};
 use tidings_transport::{AskError, Peer, Transport, Violation};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::chunk_log::StreamSlice;
@@ -31,7 +31,7 @@ pub(crate) struct InboundFeeds {
     pub(super) broker: Arc<Broker>,
     pub(super) hold: Duration,
     pub(super) started_at: Instant,
-    pub(super) places: Arc<Semaphore>,
+
     state: Mutex<State>,
     has_updates: Notify,
 }
@@ -87,7 +87,7 @@ impl InboundFeeds {
             broker: Arc::clone(broker),
             hold,
             started_at: Instant::now(),
-            places: Arc::new(Semaphore::new(READERS_MAX)),
+
             state: Mutex::new(State {
                 sources: BTreeMap::new(),
                 last_feed: 0,

@@ -10,7 +10,7 @@ use tidings_identity::Incarnation;
 use tidings_membership::{
     Member, MemberId, Membership, Metadata, Pattern, Profile, Scope, Topic, View,
 };
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 
 use super::stream_id::StreamId;
 use crate::features::claims::error::ClaimError;
@@ -23,7 +23,6 @@ pub(super) struct NameClaim {
     pub(super) claims: Arc<Claims>,
     pub(super) key: ClaimKey,
     pub(super) status: watch::Receiver<Status>,
-    pub(super) _place: OwnedSemaphorePermit,
 }
 
 /// A label of this node. Dropping it ends the membership.

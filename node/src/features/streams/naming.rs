@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::{Account, Capacity, Resource};
 use tidings_membership::{AgentName, MemberId, Membership, Scope};
 use tidings_transport::Transport;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::StreamSession;
@@ -46,8 +46,6 @@ pub(crate) struct Naming {
     broker: Arc<Broker>,
     /// A name stays taken for as long as readers wait for its stream's node.
     ttl: ClaimTtl,
-    /// One place for each writer that has a name or waits for one. A writer without a place is refused.
-    places: Arc<Semaphore>,
 }
 
 impl Naming {
@@ -66,7 +64,6 @@ impl Naming {
             membership: membership.clone(),
             broker: Arc::clone(broker),
             ttl: ClaimTtl::try_from(hold.max(shortest.get())).unwrap_or(shortest),
-            places: Arc::new(Semaphore::new(local.streams_max)),
         }
     }
 
@@ -84,9 +81,12 @@ impl Naming {
         }
         self.directory.activate();
         // The first attempt does not wait, so that its error names the other writer.
-        let (claim, fence) = match self.claim(name, agent, next_member(), false).await {
+        let (claim, fence) = match self
+            .claim(session.account(), name, agent, next_member(), false)
+            .await
+        {
             Err(taken @ StreamError::Name(ClaimError::Taken(_))) if !options.wait.is_zero() => {
-                let claim = self.claim(name, agent, next_member(), true);
+                let claim = self.claim(session.account(), name, agent, next_member(), true);
                 timeout(options.wait, claim).await.unwrap_or(Err(taken))?
             }
             claim => claim?,
@@ -117,14 +117,15 @@ impl Naming {
     /// Returns a held claim and its fencing number.
     async fn claim(
         &self,
+        account: &Arc<Account>,
         name: &Name,
         agent: Option<&AgentName>,
         member: MemberId,
         waits: bool,
     ) -> Result<(NameClaim, u64), StreamError> {
         let max = self.local.streams_max;
-        let place = Arc::clone(&self.places)
-            .try_acquire_owned()
+        let charge = account
+            .charge(Resource::StreamNames, 1, Capacity::of(max))
             .map_err(|_| StreamError::TooMany { max })?;
         let options = ClaimOptions {
             ttl: self.ttl,
@@ -138,12 +139,12 @@ impl Naming {
             agent.cloned(),
             &options,
             &mut self.membership.share(),
+            (account, Box::new(charge)),
         );
         let mut claim = NameClaim {
             status: entered.map_err(StreamError::Name)?.status,
             claims: Arc::clone(&self.claims),
             key,
-            _place: place,
         };
         let fence = claim.held().await.map_err(StreamError::Name)?;
         Ok((claim, fence))

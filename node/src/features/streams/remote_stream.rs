@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::{Account, Capacity, Charge, Resource};
 use tidings_membership::View;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::chunk_log::{StreamEnd, StreamSlice};
@@ -21,7 +22,7 @@ pub(crate) struct RemoteStream {
     /// None until the first read, and after a feed has stopped.
     feed: Option<FeedHandle>,
     liveness: Liveness,
-    _place: OwnedSemaphorePermit,
+    _charge: Charge,
 }
 
 /// Tracks whether the stream's node is live, and how long it has been silent.
@@ -38,8 +39,9 @@ impl RemoteStream {
     pub(crate) fn new(
         feeds: &Arc<InboundFeeds>,
         views: watch::Receiver<Arc<View>>,
+        account: &Arc<Account>,
     ) -> Result<Self, FollowError> {
-        let place = Arc::clone(&feeds.places).try_acquire_owned();
+        let charge = account.charge(Resource::RemoteReads, 1, Capacity::of(READERS_MAX));
         Ok(Self {
             feeds: Arc::clone(feeds),
             feed: None,
@@ -48,7 +50,7 @@ impl RemoteStream {
                 silent_since: None,
                 was_present: false,
             },
-            _place: place.map_err(|_| FollowError::TooMany { max: READERS_MAX })?,
+            _charge: charge.map_err(|_| FollowError::TooMany { max: READERS_MAX })?,
         })
     }
 

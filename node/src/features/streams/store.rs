@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::Charge;
 use tidings_membership::Scope;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, SetOnce};
@@ -62,6 +63,8 @@ struct StoredStream {
     /// Notified when there is more to read, the reader has advanced, or the stream is removed.
     changed: Arc<Notify>,
     interruption: Interruption,
+    /// Lasts until the stream may be removed.
+    charge: Option<Charge>,
     claim: Option<NameClaim>,
     label: Option<Box<Label>>,
 }
@@ -132,12 +135,19 @@ impl Store {
             reports_changes: false,
             changed: Arc::default(),
             interruption: Arc::default(),
+            charge: None,
             claim: None,
             label: None,
         };
         self.readers.record_new_stream(now);
         self.streams.insert(number, stored);
         Some(number)
+    }
+
+    pub(super) fn set_charge(&mut self, number: u64, charge: Charge) {
+        if let Some(stored) = self.open_stream(number) {
+            stored.charge = Some(charge);
+        }
     }
 
     /// Keeps the claim until the stream ends, and the label until it is removed.
@@ -329,7 +339,10 @@ impl Store {
     /// Allows the removal of a stream that has ended.
     fn retire(&mut self, number: u64, now: Instant) {
         self.unread_until.remove(&number);
-        self.change(number, |stored| stored.unread_from = u64::MAX);
+        self.change(number, |stored| {
+            stored.unread_from = u64::MAX;
+            stored.charge = None;
+        });
         self.ended.push_back((now, number));
     }
 

@@ -13,7 +13,7 @@ use crate::features::claims::error::ClaimError;
 pub enum StreamError {
     /// The node stores its maximum of streams, and none of them has ended.
     #[error(
-        "the node has {max} streams, which is its limit (streams_max), and none of them has ended"
+        "the node has no room for another stream of this client: it allows {max} open ones in all (streams_max)"
     )]
     TooMany {
         /// The limit.
@@ -87,7 +87,7 @@ pub enum FollowError {
         node: NodeId,
     },
     /// Too many readers on this node follow streams of other nodes.
-    #[error("{max} readers follow streams on this node, which is the limit")]
+    #[error("the node has no room for another reader of this client: it allows {max} in all")]
     TooMany {
         /// The limit.
         max: usize,
@@ -111,7 +111,7 @@ pub enum FollowError {
     #[error("only a stream with a name can be stopped")]
     Unnamed,
     /// A [user](crate::access::User) has reached its own limit.
-    #[error("this user already waits for {max} streams and assured messages, which is the limit")]
+    #[error("this user already waits for {max} streams, which is the limit")]
     TooManyOfUser {
         /// The limit.
         max: usize,

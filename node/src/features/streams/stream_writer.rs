@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
+use tidings_bounds::accounts::{Capacity, Charge, Resource};
 use tidings_membership::Topic;
 use tokio::time::{Instant, timeout_at};
 
@@ -53,9 +54,10 @@ impl StreamWriter {
         }
         let reader_timeout = reader_timeout.map(|timeout| timeout.min(READER_TIMEOUT_MAX));
         let scope = id.storage_scope(&session.routes().scope);
+        let charge = charge(&*session)?;
         let number = store.open(scope, reader_timeout, Instant::now());
         drop(store);
-        let mut writer = Self::of(session, number, id.name)?;
+        let mut writer = Self::of(session, number, id.name, charge)?;
         writer.is_live = is_live;
         writer.reader_timeout = reader_timeout;
         Ok(writer)
@@ -64,13 +66,14 @@ impl StreamWriter {
     /// Opens the output of a job, which the right to work on the job covers. Its id is secret and it is
     /// not live, so only those who see the job can read it.
     pub(crate) fn open_for_job(session: Arc<dyn StreamSession>) -> Result<Self, StreamError> {
+        let charge = charge(&*session)?;
         let scope = session.routes().scope.clone();
         let number = session
             .streams()
             .store
             .lock()
             .open_secretly(scope, Instant::now());
-        let mut writer = Self::of(session, number, None)?;
+        let mut writer = Self::of(session, number, None, charge)?;
         writer.is_job_output = true;
         Ok(writer)
     }
@@ -80,15 +83,15 @@ impl StreamWriter {
         session: Arc<dyn StreamSession>,
         number: Option<u64>,
         name: Option<Topic>,
+        charge: Charge,
     ) -> Result<Self, StreamError> {
         let streams = session.streams();
         let max = streams.streams_max;
         let id = streams.id(number.ok_or(StreamError::TooMany { max })?, name);
-        let interruption = streams
-            .store
-            .lock()
-            .interruption(id.number)
-            .ok_or(StreamError::Stopped)?;
+        let mut store = streams.store.lock();
+        store.set_charge(id.number, charge);
+        let interruption = store.interruption(id.number).ok_or(StreamError::Stopped)?;
+        drop(store);
         Ok(Self {
             session,
             topic: id.topic(),
@@ -272,6 +275,14 @@ impl Drop for StreamWriter {
             self.end(StreamEnd::Aborted);
         }
     }
+}
+
+fn charge(session: &dyn StreamSession) -> Result<Charge, StreamError> {
+    let max = session.streams().streams_max;
+    let charge = session
+        .account()
+        .charge(Resource::Streams, 1, Capacity::of(max));
+    charge.map_err(|_| StreamError::TooMany { max })
 }
 
 /// The length of the first chunk: everything, or as much as one chunk may have, up to

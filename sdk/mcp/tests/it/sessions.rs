@@ -80,6 +80,10 @@ struct LegacyClient {
 
 impl LegacyClient {
     async fn to(url: &str) -> Self {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a test causes only a few updates"
+        )]
         let (sender, updates) = mpsc::unbounded_channel();
         let transport = StreamableHttpClientTransport::from_uri(url.to_owned());
         let service = Client(sender).serve(transport).await.unwrap();
@@ -100,6 +104,10 @@ impl LegacyClient {
             let serving = server.serve(transport).await.unwrap();
             serving.waiting().await.unwrap();
         });
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a test causes only a few updates"
+        )]
         let (sender, updates) = mpsc::unbounded_channel();
         let service = Client(sender).serve(near).await.unwrap();
         (Self { service, updates }, is_failing)

@@ -86,7 +86,7 @@ pub struct WaitingClaimAnswer {
     pub wait: ClaimWait,
 }
 
-/// A limit on subscriptions or gossip that was reached.
+/// A limit that was reached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 #[schemars(inline)]
@@ -97,6 +97,9 @@ pub struct LimitAnswer {
     pub problem: String,
     /// The setting to raise, or the other steps that make room.
     pub remedy: String,
+    /// The identity that held the most of the limited resource, if any did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<String>,
 }
 
 /// A time in which a node was suspended or got no processor time.
@@ -214,12 +217,30 @@ impl CheckupAnswer {
 
 impl LimitAnswer {
     pub(crate) fn all(node: &Node) -> Vec<Self> {
-        let answer = |reached: ReachedLimit| Self {
-            limit: reached.limit.name().into(),
-            problem: reached.problem(),
-            remedy: reached.remedy().into(),
+        let shortages = node.accounts().shortages();
+        let of_accounts = shortages.iter().map(|shortage| Self {
+            limit: shortage.resource.name().into(),
+            problem: shortage.problem(),
+            remedy: shortage.remedy().into(),
+            identity: shortage.identity().map(Into::into),
+        });
+        // A shortage says the same as the limit of that name, and also who holds the most.
+        let is_new = |reached: &ReachedLimit| {
+            shortages
+                .iter()
+                .all(|shortage| shortage.resource.name() != reached.limit.name())
         };
-        node.reached_limits().into_iter().map(answer).collect()
+        let of_membership = node
+            .reached_limits()
+            .into_iter()
+            .filter(is_new)
+            .map(|reached| Self {
+                limit: reached.limit.name().into(),
+                problem: reached.problem(),
+                remedy: reached.remedy().into(),
+                identity: None,
+            });
+        of_membership.chain(of_accounts).collect()
     }
 }
 

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tidings::errors::OpenError;
+use tidings::gateway::Capacity;
+use tidings::monitoring::Resource;
 use tidings::{AgentName, Inbox, Session, SessionOptions};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::either::Either;
@@ -172,6 +174,12 @@ pub(super) async fn admit(
     };
     let (session, inbox, login) =
         open_session(context, &options, credentials, registration).await?;
+    // A low limit of open files allows fewer connections than sessions.
+    let charge =
+        session
+            .account()
+            .charge(Resource::Connections, 1, Capacity::of(context.slots_max));
+    registration.charge = Some(charge.map_err(|_| ClientError::TooManyConnections)?);
     let (name, lang, version) = (&options.name, &options.lang, &options.version);
     debug!(?name, ?lang, ?version, "a client identified itself");
     registration.record.set_session(&session, &options);

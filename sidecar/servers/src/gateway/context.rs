@@ -21,6 +21,7 @@ pub(super) struct GatewayContext {
     pub(super) tls: Option<Arc<Tls>>,
     /// One permit for each connection, over all listeners.
     pub(super) slots: Arc<Semaphore>,
+    pub(super) slots_max: usize,
 }
 
 impl GatewayContext {

@@ -3,6 +3,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings::gateway::Charge;
 use tokio::time::Instant;
 
 use super::client::Client;
@@ -38,6 +39,8 @@ pub(crate) struct ClientRegistration {
     tls: TlsOffer,
     /// Whether the client can use the addresses of other nodes, which are for TCP.
     pub(crate) can_move: bool,
+    /// Counts the connection in the account of its session.
+    pub(crate) charge: Option<Charge>,
     /// Whether the client was admitted while the node had no identities.
     pub(crate) is_open_access: bool,
     /// The last announcement that the client has received since its first PONG.
@@ -73,6 +76,7 @@ impl ClientRegistration {
             nonce: clients.config().identities.nonce(),
             record,
             can_move: addr.is_some(),
+            charge: None,
             is_open_access: false,
             peer,
             local,

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidings_servers::address::{Address, Scheme};
 use tidings_servers::api::{DescribeRequest, ErrorAnswer};
+use tidings_servers::mcp_json::parse_answer;
 use tokio::time::timeout;
 
 use crate::cli::client::credentials::{CredentialsArgs, MISSING_CREDENTIALS};
@@ -285,8 +286,7 @@ pub(super) fn client(node: &Address) -> anyhow::Result<reqwest::Client> {
 }
 
 fn parse<T: DeserializeOwned>(text: &str, url: &Url) -> anyhow::Result<T> {
-    serde_json::from_str(text)
-        .with_context(|| format!("{url} did not send the answer of a Tidings node"))
+    parse_answer(text).with_context(|| format!("{url} did not send the answer of a Tidings node"))
 }
 
 impl<T> Answer<T> {

@@ -11,6 +11,7 @@ use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 use tidings_servers::address::Address;
 use tidings_servers::api::{AttachEvent, SessionAttachRequest};
+use tidings_servers::mcp_json::parse_answer;
 
 use crate::cli::client::credentials::CredentialsArgs;
 use crate::cli::client::events::Events;
@@ -99,7 +100,7 @@ impl AgentEvents {
     /// Returns the next event. Skips those that only a later version knows.
     pub(crate) async fn next(&mut self) -> anyhow::Result<AttachEvent> {
         loop {
-            if let Ok(event) = serde_json::from_str(&self.0.next().await?) {
+            if let Ok(event) = parse_answer(&self.0.next().await?) {
                 return Ok(event);
             }
         }
@@ -133,7 +134,7 @@ impl McpClient {
         if kind.is_some_and(|kind| kind == "text/event-stream") {
             let mut events = Events::new(node.clone(), answer);
             loop {
-                let message: Value = serde_json::from_str(&events.next().await.map_err(broken)?)?;
+                let message: Value = parse_answer(&events.next().await.map_err(broken)?)?;
                 match message.get("method") {
                     Some(_) => notify(&message)?,
                     None => return Ok(message),
@@ -141,7 +142,7 @@ impl McpClient {
             }
         }
         let text = answer.text().await.map_err(|error| broken(error.into()))?;
-        let body: Value = serde_json::from_str(&text).unwrap_or_default();
+        let body: Value = parse_answer(&text).unwrap_or_default();
         if body.get("jsonrpc").is_some() {
             return Ok(body);
         }

@@ -3,6 +3,7 @@ use std::convert::Infallible;
 use clap::Args;
 use tidings::{Pattern, Scope};
 use tidings_servers::api::{LiveNode, MembershipAnswer, WatchAnswer};
+use tidings_servers::mcp_json::parse_answer;
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::client::retry::{Retry, RetryArgs};
@@ -60,7 +61,7 @@ async fn print_changes(args: &WatchArgs, retry: &mut Retry) -> anyhow::Result<In
     loop {
         output::write_stdout(match args.http.json {
             true => format!("{data}\n"),
-            false => render(&serde_json::from_str(&data)?),
+            false => render(&parse_answer(&data)?),
         })?;
         data = events.next().await?;
     }

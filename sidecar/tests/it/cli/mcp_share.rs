@@ -209,11 +209,8 @@ fn failures_of_a_shared_server_name_their_cause() {
     until("the list shows the recovery", || !is_failing());
 }
 
-#[test]
-fn roles_decide_who_shares_and_uses_and_no_caller_reads_the_results_of_another() {
-    let open = Node::start(&[]);
-    assert!(complaint(with_puppet(mcp(&open, "share"), &[])).contains("every user"));
-
+/// Starts a node with the roles of the guide. Each identity has its name as its token.
+fn node_with_roles() -> Node {
     let guide = include_str!("../../../../docs/guides/mcp-sharing.md");
     let mut config = guide
         .split("```")
@@ -227,11 +224,37 @@ fn roles_decide_who_shares_and_uses_and_no_caller_reads_the_results_of_another()
     let directory = tempfile::tempdir().unwrap();
     let file = path(&directory, "tidings.toml");
     fs::write(&file, config).unwrap();
-    let node = Node::start(&["--config", &file]);
-    let by = |name, mut command: Command| {
-        command.env("TIDINGS_TOKEN", name);
-        command
-    };
+    Node::start(&["--config", &file])
+}
+
+fn by(name: &str, mut command: Command) -> Command {
+    command.env("TIDINGS_TOKEN", name);
+    command
+}
+
+#[test]
+fn identity_with_all_sessions_gives_up_an_idle_one_for_another_identity() {
+    let node = node_with_roles();
+    let sharer = share(by("gpu", mcp(&node, "share")), &["--sessions-max=3"]);
+    let of_eve = [(); 3].map(|()| Host::of(by("eve", mcp(&node, "use"))));
+    of_eve[0].call("hang", "");
+    sharer.says("calls");
+    let with_state = of_eve[1].call("echo", "").result();
+    Host::greeting(by("eve", mcp(&node, "use"))).fails_with("--sessions-max 3");
+
+    let ada = Host::of(by("ada", mcp(&node, "use")));
+    let of_ada = ada.call("echo", "").result();
+    assert_eq!(of_eve[1].call("echo", "").result(), with_state);
+    Host::greeting(by("eve", mcp(&node, "use"))).fails_with("--sessions-max 3");
+    assert_eq!(ada.call("echo", "").result(), of_ada);
+}
+
+#[test]
+fn roles_decide_who_shares_and_uses_and_no_caller_reads_the_results_of_another() {
+    let open = Node::start(&[]);
+    assert!(complaint(with_puppet(mcp(&open, "share"), &[])).contains("every user"));
+
+    let node = node_with_roles();
     assert!(complaint(with_puppet(by("ada", mcp(&node, "share")), &[])).contains("cannot share"));
     let (_, refusal) = Host::greeting(by("gpu", mcp(&node, "use"))).caller.end();
     assert!(

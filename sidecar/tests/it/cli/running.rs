@@ -1,5 +1,6 @@
 //! Nodes that run as processes: their clusters, access rules, limits and telemetry.
 
+mod careless;
 mod clusters;
 mod collector;
 mod draining;

@@ -2,7 +2,8 @@
 
 use tidings::Message;
 use tidings::access::{Access, Rights, User};
-use tidings::config::Count;
+use tidings::assured::{AssuredOptions, WaitFor};
+use tidings::config::{Count, Time};
 use tidings::errors::BroadcastError;
 use tokio::time::timeout;
 
@@ -146,10 +147,11 @@ async fn user_gets_a_small_share_of_assured_messages() {
         server.0.node().session(options).unwrap()
     });
     let send = |session: &Session| {
-        session.broadcast_assured(
-            Message::new("lobby".parse().unwrap(), "x"),
-            Default::default(),
-        )
+        let options = AssuredOptions {
+            wait_for: WaitFor::Acknowledged,
+            timeout: Time::of_ms::<600_000>(),
+        };
+        session.broadcast_assured(Message::new("lobby".parse().unwrap(), "x"), options)
     };
     let open: Vec<_> = (0..256).map(|_| send(eve).unwrap()).collect();
     assert!(matches!(

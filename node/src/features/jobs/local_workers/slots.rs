@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use tidings_bounds::accounts::Charge;
 use tidings_identity::NodeId;
 use tokio::sync::{Notify, SetOnce};
 
@@ -30,6 +31,8 @@ pub(super) struct Worker {
     /// The attempt that runs alone, or waits to do so as the last untaken one.
     alone: Option<Ticket>,
     pub(super) is_paused: bool,
+    pub(super) has_had_job: bool,
+    _charge: Charge,
 }
 
 /// Tells a worker that it has a job to take, or has ended.
@@ -40,7 +43,12 @@ pub(crate) struct WorkerSignal {
 }
 
 impl Worker {
-    pub(super) fn new(profile: WorkerProfile, session: u64, grant: Option<Arc<Grant>>) -> Self {
+    pub(super) fn new(
+        profile: WorkerProfile,
+        session: u64,
+        grant: Option<Arc<Grant>>,
+        charge: Charge,
+    ) -> Self {
         Self {
             profile,
             session,
@@ -53,6 +61,8 @@ impl Worker {
             invited: Vec::new(),
             alone: None,
             is_paused: false,
+            has_had_job: false,
+            _charge: charge,
         }
     }
 
@@ -77,6 +87,7 @@ impl Worker {
 
     pub(super) fn accept(&mut self, ticket: Ticket, message: Message, is_alone: bool) {
         self.busy += 1;
+        self.has_had_job = true;
         self.alone = is_alone.then_some(ticket);
         self.untaken_bytes += message.size_bytes();
         self.untaken.push_back((ticket, message));

@@ -1,4 +1,5 @@
 use futures::FutureExt;
+use tidings_bounds::accounts::{Accounts, Owner};
 
 use super::*;
 use crate::features::jobs::record::Extras;
@@ -23,7 +24,8 @@ impl LocalWorkers {
             agent: None,
             mark: None,
         };
-        self.add(profile, session, None).unwrap().0
+        let account = Arc::<Accounts>::default().open(Owner::Node);
+        self.add(profile, session, None, &account).unwrap().0
     }
 
     /// Returns whether the offer is accepted. It uses a reserved slot if there is one.
@@ -225,4 +227,34 @@ fn an_answer_whose_owner_has_left_is_awaited_by_any_peer_until_an_heir_has_store
         workers.receive(&heir, order, Instant::now());
     }
     assert!(!workers.outcomes.are_awaited(&connected));
+}
+
+#[test]
+fn workers_that_start_and_end_in_a_loop_cause_few_reports_and_delay_no_other_session() {
+    let mut workers = LocalWorkers::default();
+    for _ in 0..10_000 {
+        let number = workers.open(1);
+        workers.remove(number, JobError::Ended, Instant::now());
+    }
+    assert_eq!(std::mem::take(&mut workers.reports).len(), 32);
+    let [delayed, other] = [1, 2].map(|session| workers.open(session));
+    assert!(matches!(workers.reports[..], [(None, Report::Joined(number, _))] if number == other));
+    workers.announce_waiting();
+    assert!(
+        matches!(workers.reports[1..], [(None, Report::Joined(number, _))] if number == delayed)
+    );
+}
+
+#[test]
+fn late_claim_of_a_resumed_attempt_that_has_ended_waits_for_no_agent() {
+    let mut workers = LocalWorkers::default();
+    let now = Instant::now();
+    workers.outcomes.note_end_of_resumed(id(1), 1, now);
+    for job in [1, 2] {
+        workers.receive(&owner(), Order::Claim(id(job), 1), now);
+    }
+    assert_eq!(
+        [1, 2].map(|job| workers.outcome(job)),
+        [Some(Outcome::Released), Some(Outcome::Lost)]
+    );
 }

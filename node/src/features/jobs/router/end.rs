@@ -45,6 +45,11 @@ impl End {
         self.start.is_some() && self.queries.len() < QUERIES_MAX
     }
 
+    /// Whether many of its messages wait for the scheduler.
+    pub(super) fn is_behind(&self) -> bool {
+        self.room.available_permits() < RECEIVED_BYTES_MAX - RECEIVED_BYTES_MAX / 16
+    }
+
     /// Passes frames to the lane while it has room for them. Returns whether everything is sent.
     pub(super) fn flush(&mut self, broker: &Broker) -> bool {
         let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {

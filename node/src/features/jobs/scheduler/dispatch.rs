@@ -525,8 +525,9 @@ impl Dispatch {
     }
 
     /// Whether this job would make more than `max` topics have queued jobs.
-    pub(super) fn exceeds_topics(&self, spec: &Spec, max: usize) -> bool {
-        self.matcher.topics() >= max && !self.matcher.has_topic(&spec.scope, &spec.topic)
+    /// Returns the number of topics with queued jobs, unless this job's topic is among them.
+    pub(super) fn count_other_topics(&self, spec: &Spec) -> Option<usize> {
+        (!self.matcher.has_topic(&spec.scope, &spec.topic)).then(|| self.matcher.topics())
     }
 }
 

@@ -3,12 +3,15 @@
 mod key_search;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::Account;
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
 use self::key_search::{KeySearches, PEER_WAIT, receipt};
+use super::charges;
 use super::dispatch::Dispatch;
 use super::ledger::Ledger;
 use super::retention::limits::Limits;
@@ -130,6 +133,7 @@ impl Intake {
             (ledger.moment.unix.as_micros() as u64).max(ledger.tables.summary.last_order + 1);
         let id = keyed_id.unwrap_or_else(|| JobId::in_order(order));
         // From here on the intake has the reply, so that it gets the error if the store fails.
+        let account = Arc::clone(reply.room.account());
         let replies = self.unconfirmed.entry(id).or_default();
         let is_under_way = !replies.is_empty();
         replies.push((reply, is_under_way));
@@ -139,7 +143,7 @@ impl Intake {
             // This submitter gets its receipt together with the first one.
         } else if let Some(duplicate) = self.searches.found(ledger, id)? {
             self.answer(ledger, id, &Ok(duplicate));
-        } else if let Some(refusal) = store(ledger, limits, dispatch, (order, id), job)? {
+        } else if let Some(refusal) = store(ledger, limits, dispatch, (order, id), job, &account)? {
             ledger.stats.refused += 1;
             self.answer(ledger, id, &Err(refusal));
         } else {
@@ -244,21 +248,23 @@ impl Intake {
 fn store(
     ledger: &mut Ledger<'_>,
     limits: &Limits,
-    dispatch: &Dispatch,
+    dispatch: &mut Dispatch,
     (order, id): (u64, JobId),
     job: NewJob,
+    account: &Arc<Account>,
 ) -> Result<Option<JobError>> {
-    let max = ledger.config.topics_max.get();
-    if dispatch.exceeds_topics(&job.spec, max) {
-        return Ok(Some(JobError::Full {
-            setting: "topics_max",
-            max,
-        }));
+    if let Some(topics) = dispatch.count_other_topics(&job.spec)
+        && let Err(refusal) = charges::check_topic(ledger, account, topics)
+    {
+        return Ok(Some(refusal));
     }
-    let Some(least_order) = dispatch.serial.least_order(&job.spec) else {
+    let Ok(key_charge) = dispatch.serial.charge_key(&job.spec, account) else {
         return Ok(Some(JobError::TooManySerialKeys { max: KEYS_MAX }));
     };
-    let status = Status::new(ledger.me.clone(), order.max(least_order));
+    let status = Status::new(
+        ledger.me.clone(),
+        order.max(dispatch.serial.least_order(&job.spec)),
+    );
     let mut record = Record {
         id,
         spec: job.spec,
@@ -271,8 +277,15 @@ fn store(
         ledger.time.requeue(&mut record, job.due);
     }
     let content = Content::Task(job.task);
-    if let Some(refusal) = limits.make_room(ledger, Row::bytes_with(&record, content.bytes()))? {
+    let bytes = Row::bytes_with(&record, content.bytes());
+    if let Err(refusal) = charges::check(ledger, account, bytes) {
         return Ok(Some(refusal));
+    }
+    if let Some(refusal) = limits.make_room(ledger, bytes)? {
+        return Ok(Some(refusal));
+    }
+    if let Some((line, charge)) = key_charge {
+        dispatch.serial.add_key(line, charge);
     }
     ledger.tables.summary.last_order = order;
     ledger.stats.submitted += 1;

@@ -15,7 +15,9 @@ mod newcomers;
 mod rounds;
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
+use tidings_bounds::accounts::{Account, Capacity, Charge, Refusal, Resource};
 use tidings_identity::{Incarnation, NodeId};
 
 use self::line::Line;
@@ -33,7 +35,7 @@ use crate::features::jobs::store::tables::{Place, Queue};
 
 #[derive(Default)]
 pub(super) struct Serial {
-    /// The keys with unfinished jobs in the cluster. Beyond [`KEYS_MAX`], jobs with further keys are refused.
+    /// The keys with unfinished jobs in the cluster. Beyond [`KEYS_MAX`] and a reserve, jobs with further keys are refused.
     lines: HashMap<LineId, Box<Line>>,
     /// The number of lines with more than one job.
     backlogs: usize,
@@ -137,7 +139,9 @@ impl Serial {
             ledger.effects.before_commit.send(asker, introduction);
         }
         // A node that has started during a partition does not know which nodes its side misses.
-        for absent in rounds::absent_peers(ledger, self.newcomers.names()) {
+        let mut absent = rounds::absent_peers(ledger, self.newcomers.names());
+        absent.remove(node);
+        for absent in absent {
             let known = ledger.peers.incarnation(&absent);
             let incarnation = known.max(self.newcomers.incarnation(&absent));
             let introduction = Replication::HasPeer(absent, incarnation.unwrap_or_default());
@@ -419,14 +423,31 @@ impl Serial {
         self.backlogs > 0
     }
 
+    /// Charges an account for the key of a new job, unless that key has unfinished jobs already.
+    pub(super) fn charge_key(
+        &self,
+        spec: &Spec,
+        account: &Arc<Account>,
+    ) -> std::result::Result<Option<(LineId, Charge)>, Refusal> {
+        let Some(id) = spec.line().filter(|id| !self.lines.contains_key(id)) else {
+            return Ok(None);
+        };
+        let capacity = Capacity::with_reserve(KEYS_MAX, KEYS_MAX / 8).with_used(self.lines.len());
+        Ok(Some((
+            id,
+            account.charge(Resource::SerialKeys, 1, capacity)?,
+        )))
+    }
+
+    pub(super) fn add_key(&mut self, id: LineId, charge: Charge) {
+        self.lines.entry(id).or_default().charge = Some(charge);
+    }
+
     /// Returns the least order for a new job, which goes behind all known jobs with its key whatever the
-    /// clocks of their nodes say. Returns none if there are too many keys.
-    pub(super) fn least_order(&self, spec: &Spec) -> Option<u64> {
-        match spec.line().map(|id| self.lines.get(&id)) {
-            Some(Some(line)) => Some(line.last_order().saturating_add(1)),
-            Some(None) if self.lines.len() >= KEYS_MAX => None,
-            _ => Some(0),
-        }
+    /// clocks of their nodes say.
+    pub(super) fn least_order(&self, spec: &Spec) -> u64 {
+        let line = spec.line().and_then(|id| self.lines.get(&id));
+        line.map_or(0, |line| line.last_order().saturating_add(1))
     }
 
     /// Returns the running or earlier job that this job waits for.
@@ -443,5 +464,5 @@ fn send_heads(output: &mut Output, node: &NodeId, heads: &[(LineId, Option<Head>
     }
 }
 
-/// Each key takes about a kilobyte of memory on every node.
+/// Each key takes about 1.5 KiB of memory on every node.
 pub(super) const KEYS_MAX: usize = 250_000;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::accounts::{Accounts, Charge};
 use tidings_identity::{Incarnation, NodeId};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::features::jobs::error::JobError;
@@ -52,7 +53,7 @@ pub(crate) struct Submission {
 pub(crate) struct Reply {
     pub(crate) sender: oneshot::Sender<Result<JobReceipt, JobError>>,
     /// Its part of the room for unconfirmed submissions, which bounds the state of the intake.
-    pub(crate) _room: OwnedSemaphorePermit,
+    pub(crate) room: Charge,
 }
 
 /// The circumstances of a step.
@@ -73,6 +74,7 @@ pub(crate) struct Moment {
     pub(crate) misses_node: bool,
     /// None if schedules run without a check.
     pub(crate) guard: Option<Arc<ScheduleGuard>>,
+    pub(crate) accounts: Arc<Accounts>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,8 @@ mod serial;
 
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, oneshot};
+use tidings_bounds::accounts::{Accounts, Owner, Resource};
+use tokio::sync::oneshot;
 
 use super::*;
 use crate::core::message::sender::Sender;
@@ -197,6 +198,7 @@ impl Cluster {
             ..
         } = &mut self.nodes[node];
         let moment = Moment {
+            accounts: Arc::default(),
             now: self.now,
             unix: self.unix,
             phase: *phase,
@@ -286,9 +288,10 @@ impl Cluster {
         is_key_new: bool,
     ) -> Receipt {
         let (sender, receipt) = oneshot::channel();
+        let account = Arc::<Accounts>::default().open(Owner::Node);
         let reply = Reply {
             sender,
-            _room: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
+            room: account.charge_unchecked(Resource::Submissions, 1),
         };
         let submission = Submission {
             session: 1,

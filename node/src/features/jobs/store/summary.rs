@@ -18,7 +18,7 @@ pub(crate) struct Row {
     /// When the scheduler has to look at the job again, in milliseconds since the Unix epoch.
     pub(crate) due_ms: u64,
     /// The bytes that the job counts for in the limits, apart from its error.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// The fingerprint of the certificates in the seal of its task.
     pub(super) chain: Option<u128>,
 }

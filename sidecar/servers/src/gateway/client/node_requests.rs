@@ -94,12 +94,11 @@ impl Client {
         if !last
             .is_some_and(|one| one.pattern.matches(reply) && !one.pattern.as_str().ends_with('>'))
         {
-            let subscriptions = self.subscriptions.iter();
-            let matching =
-                subscriptions.filter(|(_, one)| one.queue.is_none() && one.pattern.matches(reply));
-            self.last_inbox = *matching
-                .max_by_key(|(_, one)| one.pattern.as_str().len())?
-                .0;
+            let tags = self.session.tags_of(reply).into_iter();
+            let lengths = tags.filter_map(|tag| {
+                Some((self.subscriptions.get(&tag)?.pattern.as_str().len(), tag))
+            });
+            self.last_inbox = lengths.max()?.1;
         }
         Some(self.last_inbox)
     }

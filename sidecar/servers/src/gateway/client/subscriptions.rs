@@ -211,7 +211,9 @@ fn not_subscribed(
         SubscribeError::Ended => Ok(()),
         SubscribeError::Denied(_) => Err(ClientError::subscribe_denied(subject, queue)),
         SubscribeError::TooMany { .. } => Err(ClientError::TooManySubscriptions),
-        SubscribeError::TooManyBytes { .. } | SubscribeError::Join(_) => Err(Refusal::new(
+        SubscribeError::TooManyBytes { .. }
+        | SubscribeError::TooManyInTopic { .. }
+        | SubscribeError::Join(_) => Err(Refusal::new(
             Operation::subscribe(queue),
             subject,
             "full",

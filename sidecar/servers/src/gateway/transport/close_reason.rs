@@ -93,7 +93,7 @@ impl From<RecvError> for CloseReason {
         match closed {
             RecvError::Overflow { .. } => Self::Refused(ClientError::SlowConsumer),
             RecvError::Withdrawn => Self::Refused(ClientError::NotAuthorized),
-            // Only a node that stops ends a session whose inbox is still open.
+            // The node stops, or the agent seems to have moved. In both cases a client that is still there reconnects.
             _ => Self::NodeStopped,
         }
     }

@@ -17,7 +17,8 @@ use crate::http::state::HttpState;
 use crate::log::LostLines;
 use tidings::jobs::{JobState, JobStats};
 use tidings::monitoring::{
-    Distribution, GossipFault, LinkInfo, LinkPath, MembershipLimit, Published, ReachedLimit,
+    Accounts, Distribution, GossipFault, LinkInfo, LinkPath, MembershipLimit, Published,
+    ReachedLimit, Resource, Shortage,
 };
 
 /// Returns the metrics of a node in this format. Each name gets the prefix `tidings_`, and a
@@ -214,7 +215,9 @@ impl Collector for HttpState {
         to.counter("gossip_eager_rounds", help, membership.eager_rounds)?;
         let help = "Always 0";
         to.counter("gossip_restarts", help, membership.restarts)?;
-        to.limits(&self.node.reached_limits())?;
+        let accounts = self.node.accounts();
+        to.limits(&self.node.reached_limits(), &accounts.shortages())?;
+        to.accounts(accounts)?;
 
         let LostLines { limited, unwritten } = LostLines::now();
         let lost = [("limited", limited), ("unwritten", unwritten)];
@@ -261,19 +264,48 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn limits(&mut self, reached: &[ReachedLimit]) -> fmt::Result {
+    fn limits(&mut self, reached: &[ReachedLimit], shortages: &[Shortage]) -> fmt::Result {
         let help = "1 if this node has reached the limit in the last five minutes, or a peer has \
                     refused something of this node because of it";
         let mut family =
             self.0
                 .encode_descriptor("limit_reached", help, None, MetricType::Gauge)?;
+        let mut series = BTreeMap::new();
         for limit in MembershipLimit::ALL {
             for (by, is_peer) in [("self", false), ("peer", true)] {
                 let is_case =
                     |it: &ReachedLimit| it.limit == limit && it.refused_by.is_some() == is_peer;
-                let gauge = ConstGauge::new(i64::from(reached.iter().any(is_case)));
-                gauge.encode(family.encode_family(&[("limit", limit.name()), ("by", by)])?)?;
+                series.insert((limit.name(), by), (reached.iter().any(is_case), None));
             }
+        }
+        for resource in Resource::ALL {
+            let case = series.entry((resource.name(), "self")).or_default();
+            if let Some(shortage) = shortages
+                .iter()
+                .find(|shortage| shortage.resource == *resource)
+            {
+                *case = (true, shortage.identity());
+            }
+        }
+        for ((limit, by), (is_reached, identity)) in series {
+            let mut labels = vec![("limit", limit), ("by", by)];
+            labels.extend(identity.map(|name| ("identity", name)));
+            ConstGauge::new(i64::from(is_reached)).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+
+    fn accounts(&mut self, accounts: &Accounts) -> fmt::Result {
+        let help = "Identities, and connections without one, that have a session or make the node hold something";
+        self.gauge("accounts", help, accounts.count())?;
+        let help = "The amount of each limited resource that all accounts hold together";
+        let mut family = self
+            .0
+            .encode_descriptor("charged", help, None, MetricType::Gauge)?;
+        for resource in Resource::ALL {
+            let gauge =
+                ConstGauge::new(i64::try_from(accounts.held(*resource)).unwrap_or(i64::MAX));
+            gauge.encode(family.encode_family(&[("limit", resource.name())])?)?;
         }
         Ok(())
     }

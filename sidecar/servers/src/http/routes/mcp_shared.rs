@@ -234,6 +234,10 @@ async fn submit(
     session: Sender<Input>,
     messages: Vec<Rpc>,
 ) -> Result<UnboundedReceiver<Reply>, Error> {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the session stops reading while its unread bytes exceed their limit"
+    )]
     let (replies, received) = unbounded_channel();
     let sent = session.send(Input { messages, replies }).await;
     sent.map(|()| received).map_err(|_| unknown_session())

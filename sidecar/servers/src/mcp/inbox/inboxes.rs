@@ -1,8 +1,10 @@
 use std::collections::HashMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidings::access::Access;
+use tidings::gateway::{Capacity, Charge, Refusal};
+use tidings::monitoring::Resource;
 use tidings::view::{Event, Watch};
 use tidings::{AgentName, Inbox, Node, Scope, Session, SessionOptions, Topic};
 use tokio::time::{Instant, interval};
@@ -35,8 +37,23 @@ pub(crate) struct Inboxes {
 #[derive(Debug, Default)]
 struct Open {
     /// The inboxes by the secrets in their handles.
-    agents: HashMap<String, Arc<AgentInbox>>,
-    last: Vec<Arc<LastMessage>>,
+    agents: HashMap<String, Charged<AgentInbox>>,
+    last: Vec<Charged<LastMessage>>,
+}
+
+/// An inbox that counts towards the limits while it is listed.
+#[derive(Debug)]
+struct Charged<T> {
+    inbox: Arc<T>,
+    _charge: Charge,
+}
+
+impl<T> Deref for Charged<T> {
+    type Target = Arc<T>;
+
+    fn deref(&self) -> &Arc<T> {
+        &self.inbox
+    }
 }
 
 impl Inboxes {
@@ -66,16 +83,27 @@ impl Inboxes {
             ..SessionOptions::default()
         };
         let mut open = self.open.lock();
-        let (session, inbox) = self.open_session(&mut open, caller, options)?;
+        let ((session, inbox), charge) = self.open_session(&mut open, caller, options)?;
         let inbox = Arc::new(AgentInbox::new(session, inbox, Owner::of(caller)));
         let handle = InboxHandle::new(&self.node);
-        open.agents.insert(handle.secret.clone(), inbox.clone());
+        open.agents.insert(
+            handle.secret.clone(),
+            Charged {
+                inbox: Arc::clone(&inbox),
+                _charge: charge,
+            },
+        );
         Ok((handle, inbox))
     }
 
     /// Finds the inbox with this secret, for a caller of this node or of another.
     pub(crate) fn find(&self, secret: &str, caller: &Owner) -> Option<Arc<AgentInbox>> {
-        let inbox = self.open.lock().agents.get(secret).cloned();
+        let inbox = self
+            .open
+            .lock()
+            .agents
+            .get(secret)
+            .map(|inbox| Arc::clone(inbox));
         inbox.filter(|inbox| inbox.owner.admits(caller) && !inbox.session.access().is_withdrawn())
     }
 
@@ -105,15 +133,18 @@ impl Inboxes {
         let mut open = self.open.lock();
         open.last
             .retain(|last| !last.has_ended() && !last.take_refusal());
-        let is_wanted = |last: &&Arc<LastMessage>| last.is_of(access, scope, topic);
+        let is_wanted = |last: &&Charged<LastMessage>| last.is_of(access, scope, topic);
         if let Some(last) = open.last.iter().find(is_wanted) {
             last.touch();
             return Ok(Arc::clone(last));
         }
         let options = LastMessage::session_options(scope);
-        let opened = self.open_session(&mut open, caller, options)?;
+        let (opened, charge) = self.open_session(&mut open, caller, options)?;
         let last = Arc::new(LastMessage::follow(&self.node, opened, topic)?);
-        open.last.push(Arc::clone(&last));
+        open.last.push(Charged {
+            inbox: Arc::clone(&last),
+            _charge: charge,
+        });
         Ok(last)
     }
 
@@ -123,21 +154,24 @@ impl Inboxes {
         open: &mut Open,
         caller: &Caller,
         options: SessionOptions,
-    ) -> Result<(Session, Inbox), InboxError> {
+    ) -> Result<((Session, Inbox), Charge), InboxError> {
         open.agents
             .retain(|_, inbox| !inbox.session.access().is_withdrawn() && !inbox.is_used_up());
         let max = self.config.inboxes_max.get();
-        if open.agents.len() + open.last.len() >= max {
-            return Err(InboxError::TooMany { max });
-        }
-        let max = self.config.inboxes_per_identity_max.get();
-        if !caller.is_open_access && open.count_of(&caller.access) >= max {
-            return Err(InboxError::TooManyOfIdentity { max });
-        }
+        let own_max = match caller.is_open_access {
+            true => usize::MAX,
+            false => self.config.inboxes_per_identity_max.get(),
+        };
+        let account = self.node.account(&caller.access);
+        let charge = account.charge(Resource::Inboxes, 1, Capacity::of(max).for_account(own_max));
+        let charge = charge.map_err(|refusal| match refusal {
+            Refusal::OwnLimit if own_max < max => InboxError::TooManyOfIdentity { max: own_max },
+            _ => InboxError::TooMany { max },
+        })?;
         let access = caller.access.clone();
         let (session, inbox) = self.node.session(SessionOptions { access, ..options })?;
         session.show_senders();
-        Ok((session, inbox))
+        Ok(((session, inbox), charge))
     }
 
     /// Reports each gap towards this node to all agents, because a gap does not name its topics.
@@ -162,7 +196,7 @@ impl Inboxes {
                 continue;
             };
             let mut open = self.open.lock();
-            let is_unused = |_: &String, inbox: &mut Arc<AgentInbox>| {
+            let is_unused = |_: &String, inbox: &mut Charged<AgentInbox>| {
                 inbox.attachment.get().is_none() && !inbox.is_used_since(since)
             };
             let agents: Vec<_> = open.agents.extract_if(is_unused).collect();
@@ -174,14 +208,5 @@ impl Inboxes {
             drop(open);
             drop((agents, last));
         }
-    }
-}
-
-impl Open {
-    fn count_of(&self, access: &Access) -> usize {
-        let agents = self.agents.values().map(|inbox| inbox.session.access());
-        let last = self.last.iter().map(|last| last.session.access());
-        let all = agents.chain(last);
-        all.filter(|other| other.is_same(access)).count()
     }
 }

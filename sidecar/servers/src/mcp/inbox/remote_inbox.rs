@@ -16,6 +16,7 @@ use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::ReportJobArguments;
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
+use crate::mcp_json::parse_answer;
 
 /// An inbox of another node, for an agent that has come to this one.
 pub(crate) struct RemoteInbox<'a> {
@@ -197,7 +198,7 @@ impl RemoteInbox<'_> {
     }
 
     fn parse<T: DeserializeOwned>(&self, json: &[u8]) -> Result<T, ToolError> {
-        serde_json::from_slice(json).map_err(|_| ToolError::not_understood(&self.handle.node))
+        parse_answer(json).map_err(|_| ToolError::not_understood(&self.handle.node))
     }
 }
 

@@ -13,7 +13,7 @@ use crate::mcp::inbox::last_message::{LastMessage, Seen};
 pub(crate) enum FollowedResource {
     LastMessage(FollowedTopic),
     /// `None` after the end of the stream.
-    Stream(Option<Following>),
+    Stream(Option<Box<Following>>),
 }
 
 pub(crate) struct FollowedTopic {

@@ -82,7 +82,7 @@ impl ResourceListener {
                 let following = self.session.as_ref()?.follow(id, *from).ok()?;
                 // A notification does not carry the chunks, so they must not count as read.
                 let following = following.confirming_manually();
-                let followed = FollowedResource::Stream(Some(following));
+                let followed = FollowedResource::Stream(Some(Box::new(following)));
                 self.followed.push((uri, followed));
             }
             viewed => {

@@ -26,7 +26,7 @@ pub(super) struct Attempts {
     /// Up to [`PROGRESS_MAX`] reports of progress. One more is dropped.
     progress: mpsc::Receiver<(Key, Bytes)>,
     progress_sender: mpsc::Sender<(Key, Bytes)>,
-    /// The limit on a program's output bounds its chunks.
+
     events: mpsc::UnboundedReceiver<(Key, Event)>,
     event_sender: mpsc::UnboundedSender<(Key, Event)>,
     /// The reports for the present connection.
@@ -87,6 +87,10 @@ struct StopNotice {
 
 impl Attempts {
     pub(super) fn new(streams_output: bool, retry_after: Option<RetryDelay>) -> Self {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the slots bound the programs, and the limit on a program's output bounds its chunks"
+        )]
         let (event_sender, events) = mpsc::unbounded_channel();
         let (progress_sender, progress) = mpsc::channel(PROGRESS_MAX);
         Self {

@@ -10,6 +10,7 @@ use futures::future::LocalBoxFuture;
 use serde_json::Value;
 use tidings::{Message, Metadata, Pattern, Topic};
 use tidings_servers::api::ErrorAnswer;
+use tidings_servers::mcp_json::parse_answer;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -280,7 +281,7 @@ fn decode(message: &Message) -> anyhow::Result<Option<Incoming>> {
             );
             return Err(temporary(anyhow!(error)));
         }
-        return Ok(serde_json::from_slice(payload).ok().map(Incoming::Change));
+        return Ok(parse_answer(payload).ok().map(Incoming::Change));
     }
     let frame = wire::decode(&message.headers, payload);
     Ok(frame.map(|(remote, frame)| Incoming::Frame(remote, frame)))

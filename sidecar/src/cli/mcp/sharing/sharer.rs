@@ -204,7 +204,7 @@ impl Sharer {
         if !self.endpoint.reaches(caller) {
             return Ok(());
         }
-        self.evict_if_full(now)?;
+        self.evict_if_full(caller, now)?;
         if !self.options.shared {
             self.stop_common();
         }
@@ -226,7 +226,7 @@ impl Sharer {
     }
 
     /// A dead caller looks like one that sleeps, and must not lock out the others until its expiry.
-    fn evict_if_full(&mut self, now: Instant) -> Result<(), String> {
+    fn evict_if_full(&mut self, caller: &Remote, now: Instant) -> Result<(), String> {
         let max = self.options.sessions_max;
         if self.sessions.len() < max.into() {
             return Ok(());
@@ -242,6 +242,11 @@ impl Sharer {
                 channel.session,
                 "the caller was silent, and another one needed its place",
             );
+        } else if let Some(id) = self.surplus_session(&caller.identity) {
+            self.end(
+                id,
+                "its identity has most of the sessions, and another one needed a place",
+            );
         } else if self
             .sessions
             .values()
@@ -252,6 +257,21 @@ impl Sharer {
             ));
         }
         Ok(())
+    }
+
+    /// Returns an idle session that has to make room for this identity, because another has more than half
+    /// of all. So an identity may have every session while nobody else needs one.
+    fn surplus_session(&self, identity: &str) -> Option<u64> {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for session in self.sessions.values() {
+            *counts.entry(&session.caller.identity).or_default() += 1;
+        }
+        let kept = (self.sessions.len() / 2).max(counts.get(identity).unwrap_or(&0) + 1);
+        let idle = self.sessions.iter().filter(|(_, session)| {
+            session.open.is_empty() && counts[&*session.caller.identity] > kept
+        });
+        idle.min_by_key(|(_, session)| session.worked_at)
+            .map(|(id, _)| *id)
     }
 
     fn has_capacity(&self) -> bool {

@@ -1,6 +1,7 @@
 use std::fs;
 use std::io::BufRead;
 use std::path::Path;
+use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -14,15 +15,20 @@ use super::process::{
 };
 
 /// Two nodes that see each other, and the directory with their files.
-struct Pair {
-    _directory: TempDir,
-    first: Node,
-    second: Node,
+pub(super) struct Pair {
+    pub(super) _directory: TempDir,
+    pub(super) first: Node,
+    pub(super) second: Node,
 }
 
 impl Pair {
     /// Issues the certificates and starts the nodes, both with these settings in a file.
     fn start(settings: &str) -> Self {
+        Self::start_as(|command| command, settings)
+    }
+
+    /// Starts the nodes with the commands that `change` makes from the usual ones.
+    pub(super) fn start_as(change: fn(Command) -> Command, settings: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let at = |name| path(&directory, name);
         let (ca, file) = (at("ca"), at("tidings.toml"));
@@ -42,7 +48,7 @@ impl Pair {
                 "--config",
                 &file,
             ];
-            Node::start(&[&arguments[..], seed].concat())
+            Node::start_as(change, &[&arguments[..], seed].concat())
         };
         let first = start("n1", &[]);
         let seed = first.nodes()[0]["addr"].as_str().unwrap().to_owned();

@@ -2,7 +2,7 @@
 //! be written, and a lack of file descriptors.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{BufRead, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
-use super::process::{Node, tidings};
+use super::process::{Node, Running, output, path, printed, text, tidings};
 
 use crate::DEADLINE;
 use crate::client::{Client, QUIET};
@@ -204,10 +204,10 @@ async fn client_errors_do_not_flood_the_log() {
     assert!(rest.contains("\"left_out\":190"), "{rest}");
 }
 
-/// Returns a command that runs with this limit on open files.
-fn with_open_files(number: usize, command: &Command) -> Command {
+/// Returns a command that runs with this option of `ulimit`.
+pub(super) fn with_limit(option: &str, command: &Command) -> Command {
     let mut limited = Command::new("sh");
-    limited.args(["-c", &format!("ulimit -n {number}; exec \"$@\""), "sh"]);
+    limited.args(["-c", &format!("ulimit {option}; exec \"$@\""), "sh"]);
     limited.arg(command.get_program()).args(command.get_args());
     limited.stdin(Stdio::null());
     limited
@@ -245,7 +245,7 @@ async fn crowd(node: &Node, max: usize) -> Vec<Client> {
 
 #[tokio::test]
 async fn node_answers_when_clients_use_all_descriptors() {
-    let node = Node::start_as(|command| with_open_files(256, &command), &[]);
+    let node = Node::start_as(|command| with_limit("-n 256", &command), &[]);
     let mut first = Client::connect(&node.client).await;
     let idle = crowd(&node, 250).await;
     // More silent callers than HTTP has connections.
@@ -267,9 +267,59 @@ async fn node_answers_when_clients_use_all_descriptors() {
 }
 
 #[tokio::test]
+async fn reached_limit_shows_in_the_log_doctor_and_the_metrics_with_its_largest_holder() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = path(&directory, "tidings.toml");
+    let settings = "limits.sessions_max = 3\n[[identities]]\nname = 'guest'\nrole = 'all'\nanonymous = true\n[roles.all]\nview = 'everything'";
+    std::fs::write(&file, settings).unwrap();
+    let node = Node::start(&["--config", &file]);
+    let watch = || Running::start(tidings(&["sub", "a", "--server", &node.client]));
+    let subscribers = [watch(), watch(), watch()];
+    subscribers
+        .iter()
+        .for_each(|subscriber| drop(subscriber.says("subscribed")));
+    assert_eq!(get(&node.http, "/v1/topics/a/messages").0, 503);
+
+    let problem = "no room for further sessions, and identity guest holds the most (3)";
+    node.running.says(problem);
+    let doctor = text(&output(&["doctor", "--http", &node.http]).stdout);
+    assert!(doctor.contains(problem), "{doctor}");
+    let reached = r#"tidings_limit_reached{limit="sessions",by="self",identity="guest"}"#;
+    assert_eq!(metric(&node.http, reached), 1.0);
+}
+
+#[tokio::test]
+async fn deepest_metadata_breaks_no_command() {
+    let node = Node::start(&[]);
+    let metadata = format!("{}1{}", "{\"a\":".repeat(127), "}".repeat(127));
+    let mut client = Client::connect(&node.client).await;
+    let topic = "mcp-share.files.sharer.1";
+    let bytes = metadata.len();
+    let joining =
+        format!("SUB {topic} 1\r\nPUB $TIDINGS.presence.{topic} {bytes}\r\n{metadata}\r\n");
+    client
+        .tell(format!(
+            "CONNECT {{\"verbose\":false,\"name\":\"deep\"}}\r\n{joining}"
+        ))
+        .await;
+    for command in [&["agents"][..], &["members", topic], &["explain", topic]] {
+        let table = printed(&[command, &["--http", &node.http]].concat());
+        assert!(table.contains("deep"), "{table}");
+    }
+    printed(&["mcp", "list", "--http", &node.http]);
+    let mut watch = Running::start(tidings(&["watch", "--http", &node.http]));
+    assert!(
+        watch
+            .stdout()
+            .lines()
+            .any(|line| line.unwrap().contains("deep"))
+    );
+}
+
+#[tokio::test]
 async fn new_clients_get_an_error_when_no_descriptor_is_left() {
     // Fewer than the listeners and the node need together.
-    let node = Node::start_as(|command| with_open_files(32, &command), &[]);
+    let node = Node::start_as(|command| with_limit("-n 32", &command), &[]);
     // The clients' share is 24 files. An earlier refusal shows that descriptors ran out.
     drop(crowd(&node, 24).await);
     let begun = Instant::now();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidings_bounds::accounts::Charge;
 use tidings_identity::NodeId;
 
 use crate::features::jobs::id::JobId;
@@ -25,6 +26,8 @@ pub(super) struct Line {
     pub(super) turn: Option<(Queue, Place)>,
     /// Whether it had several jobs at its last review.
     pub(super) has_backlog: bool,
+    /// Set if a client of this node has submitted its first job.
+    pub(super) charge: Option<Charge>,
 }
 
 struct PeerHead {

@@ -214,3 +214,39 @@ fn turn_ends_when_a_peer_with_unknown_jobs_appears() {
     cluster.add_worker(0, 1);
     assert_eq!(offered(&cluster), []);
 }
+
+#[test]
+fn serial_keys_of_one_client_leave_a_reserve_for_others_and_are_freed_with_their_jobs() {
+    let mut cluster = with_workers(1);
+    let accounts = Arc::<Accounts>::default();
+    let [greedy, other] =
+        ["greedy", "other"].map(|name| accounts.open(Owner::Identity(name.into())));
+    let serial = &mut cluster.nodes[0].scheduler.parts.dispatch.serial;
+    let mut count = 0;
+    while let Ok(Some((_, charge))) = serial.charge_key(&turn("new").spec, &greedy) {
+        serial.add_key(u128::to_be_bytes(count), charge);
+        count += 1;
+    }
+    assert_eq!(count, 250_000);
+    assert_eq!(accounts.shortages()[0].identity(), Some("greedy"));
+
+    let (line, charge) = serial.charge_key(&turn("a").spec, &other).unwrap().unwrap();
+    serial.add_key(line, charge);
+    cluster.submit(single_turn());
+    assert_eq!(other.held(Resource::SerialKeys), 1);
+    cluster.answer(0, done());
+    assert_eq!(other.held(Resource::SerialKeys), 0);
+}
+
+#[test]
+fn new_node_learns_that_its_side_is_the_smaller_one() {
+    let mut cluster = Cluster::unlinked(5);
+    cluster.link(1..5);
+    cluster.isolate(1);
+    cluster.link(0..2);
+    cluster.add_worker(0, 1);
+    let job = cluster.submit(single_turn());
+    assert_eq!(offered(&cluster), []);
+    cluster.pass(2 * HOLD);
+    assert_eq!(offered(&cluster), [job]);
+}

@@ -38,6 +38,8 @@ pub(super) struct Session {
     /// How long the session's own process has left its handshake unanswered.
     pub(super) starting_for: Option<Duration>,
     pub(super) has_asked: bool,
+    /// When its last [work](is_work) arrived.
+    pub(super) worked_at: Option<Instant>,
     has_answered: bool,
     /// The first request, while it waits for the common process to start.
     peeked: Option<Rpc>,
@@ -75,6 +77,7 @@ impl Session {
             open: HashMap::new(),
             starting_for: None,
             has_asked: false,
+            worked_at: None,
             has_answered: false,
             peeked: None,
             verified: describe(caller),
@@ -212,6 +215,7 @@ impl Session {
         } else if message.is("notifications/initialized") {
             self.is_initialized = true;
         } else if is_work(message) && self.open.len() < REQUESTS_MAX {
+            self.worked_at = Some(now);
             self.open.extend(message.id.clone().map(|id| (id, now)));
         }
     }

@@ -1,0 +1,38 @@
+//! Paces the announcements of workers that are started and ended in a loop.
+//!
+//! Every announcement costs all schedulers some work, and waits in their queues. So after many workers have
+//! ended without a job, new ones are announced only at the next tick. Nobody hears of those that end before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::features::jobs::protocol::WorkerNumber;
+
+#[derive(Debug, Default)]
+pub(super) struct Churn {
+    /// For each session, the announced workers that have ended without a job since the last tick.
+    wasted: BTreeMap<u64, usize>,
+    wasted_in_all: usize,
+    /// The workers of which no scheduler has heard.
+    pub(super) unannounced: BTreeSet<WorkerNumber>,
+}
+
+impl Churn {
+    pub(super) fn must_wait(&self, session: u64) -> bool {
+        self.wasted_in_all >= WASTED_MAX
+            || self.wasted.get(&session) >= Some(&WASTED_PER_SESSION_MAX)
+    }
+
+    pub(super) fn count_wasted(&mut self, session: u64) {
+        self.wasted_in_all += 1;
+        *self.wasted.entry(session).or_default() += 1;
+    }
+
+    /// Begins the next interval, and returns the workers to announce.
+    pub(super) fn tick(&mut self) -> BTreeSet<WorkerNumber> {
+        std::mem::take(self).unannounced
+    }
+}
+
+const WASTED_PER_SESSION_MAX: usize = 16;
+/// The loop may also open a new connection each time.
+const WASTED_MAX: usize = 256;
