@@ -46,8 +46,9 @@ struct Open {
 struct Pool {
     held: AtomicUsize,
     held_by_users: AtomicUsize,
-    /// Makes the check and the taking of a charge one step.
-    admission: Mutex<()>,
+    /// The last account that has been charged while it was the only one. The lock also makes the check and the
+    /// taking of a charge one step.
+    last_alone: Mutex<Weak<Account>>,
 }
 
 /// The party whose account it is.
@@ -135,6 +136,13 @@ impl Accounts {
         self.shortages.recent()
     }
 
+    /// Shows the operator that the node has refused something for lack of this resource.
+    #[cold]
+    pub fn report_shortage(&self, resource: Resource) {
+        self.shortages
+            .record(resource, || self.largest_holder(resource));
+    }
+
     fn largest_holder(&self, resource: Resource) -> Option<(Owner, usize)> {
         // An account takes the lock when it is dropped, so these references must outlive the guard.
         let accounts: Vec<_> = self
@@ -190,7 +198,7 @@ impl Account {
     /// Checks that the account may take this much more, and takes nothing.
     ///
     /// # Errors
-    /// When it may not. Unless its own limit is the cause, that is [reported](Self::report_shortage).
+    /// When it may not. Unless its own limit is the cause, that is [reported](Accounts::report_shortage).
     pub fn check(
         &self,
         resource: Resource,
@@ -203,7 +211,7 @@ impl Account {
         if amount <= self.room(resource, capacity) {
             return Ok(());
         }
-        self.report_shortage(resource);
+        self.accounts.report_shortage(resource);
         Err(
             match amount <= capacity.free(self.accounts.held(resource)) {
                 true => Refusal::KeptForOthers,
@@ -222,7 +230,14 @@ impl Account {
         amount: usize,
         capacity: Capacity,
     ) -> Result<Charge, Refusal> {
-        let _admission = self.accounts.pools[resource as usize].admission.lock();
+        let mut last_alone = self.accounts.pools[resource as usize].last_alone.lock();
+        if self.accounts.count() == 1 {
+            *last_alone = Arc::downgrade(self);
+        }
+        let borrower = last_alone
+            .upgrade()
+            .filter(|account| !Arc::ptr_eq(account, self));
+        let capacity = capacity.after_lending(borrower.map_or(0, |account| account.held(resource)));
         self.check(resource, amount, capacity)?;
         Ok(self.charge_unchecked(resource, amount))
     }
@@ -256,15 +271,6 @@ impl Account {
             self.totals(resource)
                 .for_each(|total| _ = total.fetch_sub(from_total, Relaxed));
         }
-    }
-
-    /// Shows the operator that the node has refused something for lack of this resource.
-    #[cold]
-    pub fn report_shortage(&self, resource: Resource) {
-        let accounts = &self.accounts;
-        accounts
-            .shortages
-            .record(resource, || accounts.largest_holder(resource));
     }
 
     #[inline]
@@ -381,6 +387,21 @@ mod tests {
         let only = identity(&accounts, "only");
         assert_eq!(take_all(&only, Capacity::of(800)).len(), 800);
         assert_eq!(take_all(&only, Capacity::with_reserve(800, 100)).len(), 800);
+    }
+
+    #[test]
+    fn elastic_limit_gives_later_clients_the_reserve_that_the_only_one_has_taken() {
+        let accounts = Arc::<Accounts>::default();
+        let capacity = Capacity::of(800).elastic();
+        let first = identity(&accounts, "first");
+        let mut taken = take_all(&first, capacity);
+        let later = take_all(&identity(&accounts, "later"), capacity);
+        assert_eq!(
+            [taken.len(), later.len(), take_all(&first, capacity).len()],
+            [800, 50, 0]
+        );
+        taken.truncate(700);
+        assert_eq!(take_all(&identity(&accounts, "third"), capacity).len(), 25);
     }
 
     #[test]

@@ -331,7 +331,7 @@ impl Sessions {
         let charge = account.charge(
             Resource::Sessions,
             1,
-            Capacity::of(max).for_account(own_max),
+            Capacity::of(max).elastic().for_account(own_max),
         );
         charge.map_err(|refusal| match refusal {
             _ if self.has_stopped() => OpenError::NodeStopped,

@@ -66,7 +66,7 @@ impl Budget {
         let free = self.free(holding);
         let is_admitted = bytes <= free && holding <= free;
         if !is_admitted {
-            self.account.report_shortage(WaitingBytes);
+            self.account.accounts().report_shortage(WaitingBytes);
         }
         is_admitted
     }

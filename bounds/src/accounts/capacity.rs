@@ -13,6 +13,7 @@ pub struct Capacity {
     reserve: usize,
     /// Whether the only client of a node may take the reserve.
     lends_reserve: bool,
+    is_elastic: bool,
     for_users: usize,
     pub(super) for_account: usize,
     used: Option<usize>,
@@ -48,6 +49,7 @@ impl Capacity {
             size,
             reserve,
             lends_reserve: false,
+            is_elastic: false,
             for_users: if size > 1 {
                 size - size.div_ceil(8)
             } else {
@@ -55,6 +57,15 @@ impl Capacity {
             },
             for_account: usize::MAX,
             used: None,
+        }
+    }
+
+    /// Lets the limit grow by as much of the reserve as a client has taken while it was alone. So that client cannot
+    /// shut out those that come later. It applies only to [charges](super::Account::charge).
+    pub const fn elastic(self) -> Self {
+        Self {
+            is_elastic: true,
+            ..self
         }
     }
 
@@ -76,6 +87,15 @@ impl Capacity {
     pub const fn with_used(self, used: usize) -> Self {
         Self {
             used: Some(used),
+            ..self
+        }
+    }
+
+    /// Returns the capacity for others, given how much the client holds that was alone.
+    pub(super) fn after_lending(self, held: usize) -> Self {
+        let lent = held.saturating_sub(self.size - self.reserve);
+        Self {
+            size: self.size + if self.is_elastic { lent } else { 0 },
             ..self
         }
     }

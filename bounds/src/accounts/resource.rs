@@ -8,7 +8,7 @@ pub enum Resource {
     WaitingBytes,
     /// Sessions.
     Sessions,
-    /// The connections of NATS clients, if the limit of open files allows fewer of them than sessions.
+    /// The connections of NATS clients.
     Connections,
     /// The bytes of subscriptions and claims.
     Memberships,
@@ -89,7 +89,7 @@ impl Resource {
             Self::Connections => (
                 "connections",
                 "further connections",
-                "raise the limit of open files",
+                "raise limits.sessions_max or the limit of open files",
             ),
             Self::Memberships => (
                 "memberships",

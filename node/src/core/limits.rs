@@ -26,7 +26,8 @@ pub struct Limits {
     /// A higher limit lets one session take more of the room that all sessions of a node share,
     /// which is three quarters of `gossip.memberships_bytes_max`. A session never gets more of it than is left free.
     pub membership_bytes_per_session_max: Count<1, { 1 << 30 }>,
-    /// The number of sessions open at a time, clients of the gateway included. Default 10,000.
+    /// The number of sessions open at a time, clients of the gateway included. Default 10,000. If one identity
+    /// has taken them all while it was alone on the node, others may open up to an eighth more.
     pub sessions_max: Count<1, 100_000_000>,
     /// How long a publisher that waits for room waits for one subscriber that reads too slowly.
     /// Default 5 s, up to 10 min. With a longer time, subscribers that are slow for a while lose

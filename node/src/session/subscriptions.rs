@@ -307,7 +307,9 @@ impl SessionState {
             let queue = queue.cloned();
             let subscription = Subscription { pattern, queue };
             if let Err(error) = joined {
-                self.account().report_shortage(Resource::Memberships);
+                self.account()
+                    .accounts()
+                    .report_shortage(Resource::Memberships);
                 refused.push((subscription, member));
                 errors.insert(member, error);
                 continue;

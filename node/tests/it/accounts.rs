@@ -140,11 +140,16 @@ async fn users_under_many_names_leave_sessions_for_configured_identities() {
 }
 
 #[tokio::test]
-async fn only_application_of_a_node_gets_all_sessions() {
+async fn only_application_of_a_node_gets_all_sessions_and_shuts_no_operator_out() {
     let node = node_with(|config| config.limits.sessions_max = Count::of::<160>()).await;
     for access in [Access::default(), Access::everything("app")] {
         let sessions: Vec<_> = from_fn(|| open(&node, &access).ok()).collect();
         assert_eq!(sessions.len(), 160);
+        let is_one_client = !access.name().is_empty();
+        assert_eq!(
+            open(&node, &Access::everything("operator")).is_ok(),
+            is_one_client
+        );
     }
 }
 
@@ -242,4 +247,27 @@ async fn kept_messages_leave_room_for_another_identity_and_can_still_be_replaced
     keep(0, 0).unwrap();
     keep(1, 10_000).unwrap();
     assert_eq!(node.accounts().held(Resource::KeptMessages), 8_751);
+}
+
+#[tokio::test]
+async fn restart_gives_a_greedy_submitter_no_new_share() {
+    let directory = tempfile::tempdir().unwrap();
+    for expected in [70, 0] {
+        let node = node_with(|config| {
+            config.data_dir = Some(directory.path().into());
+            config.jobs.count_max = Count::of::<80>();
+        })
+        .await;
+        let [(greedy, _), _innocent] =
+            ["greedy", "innocent"].map(|name| open(&node, &Access::everything(name)).unwrap());
+        let receipts =
+            (0..80).map(|_| greedy.submit(Message::new(topic(0), "x"), &JobOptions::default()));
+        let mut accepted = 0;
+        for receipt in receipts.collect::<Vec<_>>() {
+            accepted += usize::from(receipt.await.is_ok());
+        }
+        assert_eq!(accepted, expected);
+        assert_eq!(largest_holder(&node, Resource::Jobs), "greedy");
+        node.leave().await;
+    }
 }

@@ -52,6 +52,7 @@ pub(crate) use protocol::op::SERVICE_PREFIX;
 use protocol::output::Output;
 use protocol::reply;
 use tidings::Node;
+use tidings::monitoring::Resource;
 use transport::peer::{Origin, Peer};
 use transport::tls::Tls;
 pub use transport::tls::TlsError;
@@ -90,7 +91,7 @@ pub fn check_tls(config: &GatewayConfig) -> Result<(), TlsError> {
 /// The client gateway of a node. Clients reach it
 /// through one or more listeners until the node stops.
 ///
-/// It serves up to `sessions_max` connections at a time over all listeners,
+/// It serves up to an eighth more connections than `sessions_max` over all listeners,
 /// and uses at most three quarters of the files that the process may open.
 /// It closes any further connection. A TCP client gets an error first.
 ///
@@ -112,7 +113,9 @@ impl Gateway {
         listens: Option<SocketAddr>,
     ) -> Result<Self, TlsError> {
         let tls = Tls::load(&config.tls)?;
-        let slots = descriptors::client_slots(node.config().limits.sessions_max.get());
+        let sessions_max = node.config().limits.sessions_max.get();
+        // The reserve of sessions may come on top of their limit.
+        let slots = descriptors::client_slots(sessions_max + sessions_max / 8);
         config.identities.logins().start_expiring(node);
         let clients = Clients::new(node, config, listens);
         node.spawn(clients.clone().follow());
@@ -251,9 +254,13 @@ impl Gateway {
     {
         let node = &self.0.node;
         let mut acceptor = Acceptor::new(listener, Arc::clone(&self.0.slots));
+        let accounts = Arc::clone(node.accounts());
         let accepting = async move {
             loop {
                 let (stream, peer, slot) = acceptor.next().await;
+                if slot.is_none() {
+                    accounts.report_shortage(Resource::Connections);
+                }
                 serve(stream, peer, slot);
             }
         };

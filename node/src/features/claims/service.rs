@@ -149,7 +149,7 @@ impl Claims {
                     .join_within(share, &name.scope, &line, key.1, &profile)
             {
                 state.arbiter.release(key);
-                account.report_shortage(Resource::Memberships);
+                account.accounts().report_shortage(Resource::Memberships);
                 return Err(ClaimError::Full(error.to_string()));
             }
             let bytes = MembershipQuota::bytes_of(&name.scope, &line, &profile);

@@ -166,6 +166,7 @@ impl Parts {
     fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         self.replicator.catch_up(ledger);
         holders::load(ledger);
+        self.charges.load(ledger);
         self.twins.load(ledger)?;
         self.retention.load(ledger)?;
         self.dispatch.load(ledger)?;
@@ -284,10 +285,12 @@ impl Parts {
         let mut admitted = BTreeSet::new();
         for session in self.intake.sessions() {
             while self.intake.is_ready(session, ledger) {
-                admitted.extend(
-                    self.intake
-                        .admit(ledger, limits, &mut self.dispatch, session)?,
-                );
+                admitted.extend(self.intake.admit(
+                    ledger,
+                    (limits, &mut self.charges),
+                    &mut self.dispatch,
+                    session,
+                )?);
                 self.spread(ledger)?;
             }
         }

@@ -175,10 +175,9 @@ pub(super) async fn admit(
     let (session, inbox, login) =
         open_session(context, &options, credentials, registration).await?;
     // A low limit of open files allows fewer connections than sessions.
-    let charge =
-        session
-            .account()
-            .charge(Resource::Connections, 1, Capacity::of(context.slots_max));
+    let reserve = context.slots_max / 9;
+    let capacity = Capacity::with_reserve(context.slots_max - reserve, reserve);
+    let charge = session.account().charge(Resource::Connections, 1, capacity);
     registration.charge = Some(charge.map_err(|_| ClientError::TooManyConnections)?);
     let (name, lang, version) = (&options.name, &options.lang, &options.version);
     debug!(?name, ?lang, ?version, "a client identified itself");

@@ -47,7 +47,11 @@ pub(super) async fn run(
     };
     let reason = connection.serve().await;
     let registration = &mut connection.registration;
-    reason.log(&registration.peer);
+    let identity = connection.client.session.access().name();
+    reason.log(
+        &registration.peer,
+        Some(identity).filter(|name| !name.is_empty()),
+    );
     registration.close_reason = reason.clone();
     // A node that stops waits for its sessions. So the client gets all messages that the node
     // accepted for it before the session ends.
@@ -98,7 +102,7 @@ async fn open(context: &Arc<GatewayContext>, client: AcceptedClient) -> Option<C
             Some(Connection::new(context, framed, session, registration))
         }
         Err(reason) => {
-            reason.log(&registration.peer);
+            reason.log(&registration.peer, None);
             registration.close_reason = reason.clone();
             reason.close(&mut framed.stream, greeting).await;
             None

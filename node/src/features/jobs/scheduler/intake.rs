@@ -11,7 +11,7 @@ use tidings_identity::NodeId;
 use tokio::time::Instant;
 
 use self::key_search::{KeySearches, PEER_WAIT, receipt};
-use super::charges;
+use super::charges::Charges;
 use super::dispatch::Dispatch;
 use super::ledger::Ledger;
 use super::retention::limits::Limits;
@@ -115,7 +115,7 @@ impl Intake {
     pub(super) fn admit(
         &mut self,
         ledger: &mut Ledger<'_>,
-        limits: &Limits,
+        limits: (&Limits, &mut Charges),
         dispatch: &mut Dispatch,
         session: u64,
     ) -> Result<Option<JobId>> {
@@ -247,17 +247,12 @@ impl Intake {
 /// Stores a new job, or returns its refusal.
 fn store(
     ledger: &mut Ledger<'_>,
-    limits: &Limits,
+    (limits, charges): (&Limits, &mut Charges),
     dispatch: &mut Dispatch,
     (order, id): (u64, JobId),
     job: NewJob,
     account: &Arc<Account>,
 ) -> Result<Option<JobError>> {
-    if let Some(topics) = dispatch.count_other_topics(&job.spec)
-        && let Err(refusal) = charges::check_topic(ledger, account, topics)
-    {
-        return Ok(Some(refusal));
-    }
     let Ok(key_charge) = dispatch.serial.charge_key(&job.spec, account) else {
         return Ok(Some(JobError::TooManySerialKeys { max: KEYS_MAX }));
     };
@@ -278,7 +273,8 @@ fn store(
     }
     let content = Content::Task(job.task);
     let bytes = Row::bytes_with(&record, content.bytes());
-    if let Err(refusal) = charges::check(ledger, account, bytes) {
+    let topics = dispatch.count_other_topics(&record.spec);
+    if let Some(refusal) = charges.check(ledger, account, (&record.spec, bytes), topics)? {
         return Ok(Some(refusal));
     }
     if let Some(refusal) = limits.make_room(ledger, bytes)? {

@@ -31,13 +31,13 @@ pub(crate) enum CloseReason {
 
 impl CloseReason {
     /// Logs the end of the connection, at a level that fits its importance.
-    pub(crate) fn log(&self, peer: &Peer) {
+    pub(crate) fn log(&self, peer: &Peer, identity: Option<&str>) {
         match self {
             Self::Disconnected(kind) => debug!(%peer, reason = %kind, "a client disconnected"),
             Self::Refused(ClientError::SlowConsumer) => {
-                warn!(%peer, "disconnected a slow client");
+                warn!(%peer, identity, "disconnected a slow client");
             }
-            Self::Refused(error) => info!(%peer, %error, "closed a client's connection"),
+            Self::Refused(error) => info!(%peer, identity, %error, "closed a client's connection"),
             Self::OpenAccessEnded => {
                 info!(%peer, "closed a client's connection so that it authenticates")
             }

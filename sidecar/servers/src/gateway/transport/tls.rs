@@ -115,14 +115,14 @@ impl Tls {
         match timeout_at(deadline, first_byte).await {
             Ok(Ok(HANDSHAKE)) => {}
             Ok(Err(error)) => {
-                CloseReason::from(error).log(peer);
+                CloseReason::from(error).log(peer, None);
                 return None;
             }
             // A client that may continue without TLS may also be as slow as any other client.
             _ if self.config.allow_non_tls => return Some(Either::Left(stream)),
             _ => {
                 let end = CloseReason::Refused(ClientError::TlsRequired);
-                end.log(peer);
+                end.log(peer, None);
                 let mut stream = Stream::tcp(Either::Left(stream));
                 end.close(&mut stream, Output::default()).await;
                 return None;
