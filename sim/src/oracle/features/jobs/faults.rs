@@ -336,6 +336,12 @@ impl Faults {
         truth.run(host).is_some() && !self.draining.contains(&host)
     }
 
+    /// Returns whether the node that a host has had at this time drains or has ended.
+    pub(super) fn has_begun_to_leave(&self, host: usize, at: Duration) -> bool {
+        let has_ended = |ending: &Ending| ending.host == host && ending.at + SETTLE >= at;
+        self.draining.contains(&host) || self.endings.iter().any(has_ended)
+    }
+
     pub(super) fn reaches(&self, host: usize, peer: usize) -> bool {
         host != peer && !self.absences.contains_key(&(host, peer))
     }

@@ -190,7 +190,10 @@ impl History {
                 continue;
             }
             let act = run.act.filter(|_| !faults.may_lose_answer(run.host, ended));
-            failures += usize::from(matches!(act, Some(Act::Fail | Act::Drop)));
+            // A node that sends its workers away gives their dropped jobs back.
+            let is_blamed =
+                act == Some(Act::Drop) && !faults.has_begun_to_leave(run.host, run.began);
+            failures += usize::from(act == Some(Act::Fail) || is_blamed);
             let has_failed = act == Some(Act::Reject) || failures >= self.plan.attempts;
             let problem = match act {
                 _ if run.ended.is_none() => "still has it",
@@ -348,12 +351,18 @@ impl History {
         let has_waited = |ttl_ms| {
             self.is_retry_requested || took >= self.delay() + Duration::from_millis(ttl_ms)
         };
+        // An attempt that was offered on a half-open connection fails without a run.
+        let may_miss_deadline_unseen = self.may_be_resumed
+            && self.plan.deadline_ms.is_some()
+            && end.attempt as usize >= self.plan.attempts.max(self.runs.len() + 1);
         match end.state {
             _ if self.gone_since(faults, truth).is_some() => false,
             JobState::Waiting | JobState::Running => false,
             JobState::Done => self.runs.iter().any(is_result),
             JobState::Cancelled => self.is_cancel_requested,
-            JobState::Failed => !must_be_cancelled && self.may_have_failed(),
+            JobState::Failed => {
+                !must_be_cancelled && (self.may_have_failed() || may_miss_deadline_unseen)
+            }
             JobState::Expired => !must_be_cancelled && self.plan.ttl_ms.is_some_and(has_waited),
         }
     }
