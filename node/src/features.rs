@@ -73,7 +73,6 @@ impl Features {
         changes: Changes,
         feeds: Arc<InboundFeeds>,
         #[cfg(feature = "jobs")] jobs: Arc<Router>,
-
         clock: Clock,
     ) -> Self {
         let last_values = Arc::new(LastValues::new(clock));

@@ -76,7 +76,6 @@ impl<S> Registry<S> {
         if self.is_stopped() {
             return Err(OpenError::NodeStopped);
         }
-
         let id = SessionId(self.last.fetch_add(1, Relaxed) + 1);
         let session = Arc::new(make(id));
         open.insert(id, (Arc::downgrade(&session), charge));

@@ -246,7 +246,6 @@ impl Drop for Claim {
             false => session.node.claims.release(self.key),
         }
         let mut usage = session.claims.lock();
-
         usage.bytes -= session.bytes_of_claim(&self.topic);
         usage.share.give_back(
             &session.routes.scope,

@@ -19,6 +19,7 @@ use super::{
     ENDED_AT_ONCE_MAX, Session, SessionState, SubscribeOptions, Subscription, Subscriptions,
 };
 use crate::core::access::permissions::Denied;
+use crate::core::access::user::SESSIONS_DEFAULT;
 use crate::core::mailbox::Subscriber;
 use crate::core::message::Message;
 use crate::core::routing::inbox_locations::is_private;
@@ -367,12 +368,15 @@ impl SessionState {
             return Err(SubscribeError::TooMany { max });
         }
         // Everybody who watches a topic gets all its members.
-        if let Some((user, sessions_max)) = self.access.user().zip(self.access.sessions_max())
-            && user.memberships_in(pattern) >= 2 * sessions_max
-        {
-            return Err(SubscribeError::TooManyInTopic {
-                max: 2 * sessions_max,
-            });
+        if let Some(user) = self.access.user() {
+            let max = 2 * self
+                .access
+                .sessions_max()
+                .unwrap_or(0)
+                .max(SESSIONS_DEFAULT);
+            if user.memberships_in(pattern) >= max {
+                return Err(SubscribeError::TooManyInTopic { max });
+            }
         }
         let more = MembershipQuota::bytes_of(&self.routes.scope, pattern, profile);
         let sum = *bytes + more;

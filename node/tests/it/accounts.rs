@@ -154,7 +154,7 @@ async fn only_application_of_a_node_gets_all_sessions_and_shuts_no_operator_out(
 }
 
 #[tokio::test]
-async fn user_joins_a_lobby_at_most_twice_for_each_session_that_it_may_have() {
+async fn user_joins_a_lobby_at_most_128_times_over_all_its_sessions() {
     let node = node_with(|_| {}).await;
     let eve = user("eve");
     let lobby = "lobby".parse().unwrap();

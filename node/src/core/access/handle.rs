@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use tidings_bounds::accounts::Owner;
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Pattern, Scope, Topic};
-
 use tracing::field::display;
 use tracing::info;
 
@@ -252,12 +251,10 @@ impl Access {
         let Some(identity) = &self.0 else {
             return Ok(None);
         };
-
         let mut holders = identity.holders.lock();
         if holders.withdrawn {
             return Err(OpenError::Withdrawn);
         }
-
         holders.last += 1;
         let number = holders.last;
         holders.open.insert(number, None);

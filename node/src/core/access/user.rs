@@ -27,7 +27,7 @@ use super::rights::Rights;
 ///
 /// On each node, a user may have 64 sessions unless the rights set another number, 256 followed streams and
 /// searches for streams, and 256 assured messages. A session's memberships may have 64 KiB. Clones share a
-/// limit on the memberships in one topic, which is twice that on sessions.
+/// limit on the memberships in one topic, which is 128, or twice that on sessions if that is more.
 #[derive(Debug, Clone)]
 pub struct User(Arc<UserState>);
 
@@ -135,7 +135,9 @@ pub(super) fn restrict(rights: &mut Rights) {
     let permissions = &mut rights.permissions;
     permissions.sight = Visibility::Nothing;
     permissions.describes_nothing = true;
-    permissions.sessions_max.get_or_insert(Count::of::<64>());
+    permissions
+        .sessions_max
+        .get_or_insert(Count::of::<SESSIONS_DEFAULT>());
 }
 
 /// Whether no pattern can allow this subject to a user. NATS clients also use inboxes such as `_INBOX_ann`.
@@ -152,6 +154,7 @@ fn shorten(identity: &str) -> String {
 
 /// The limits of a user are small parts of the node's, so that one user cannot shut out the others.
 pub(super) const MEMBERSHIP_BYTES_MAX: usize = 64 << 10;
+pub(crate) const SESSIONS_DEFAULT: usize = 64;
 pub(super) const PENDING_MAX: usize = 256;
 const CHANGES_PER_SECOND: u64 = 50;
 const CHANGES_BURST: u32 = 500;

@@ -16,7 +16,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Member, MemberId};
-
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 

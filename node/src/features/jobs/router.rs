@@ -66,7 +66,6 @@ pub(super) type Queued = (Input, Option<OwnedSemaphorePermit>);
 struct State {
     ends: BTreeMap<NodeId, End>,
     workers: LocalWorkers,
-
     inputs: mpsc::UnboundedSender<Queued>,
     last_number: u64,
     /// The channels that have something to send.

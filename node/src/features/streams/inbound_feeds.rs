@@ -31,7 +31,6 @@ pub(crate) struct InboundFeeds {
     pub(super) broker: Arc<Broker>,
     pub(super) hold: Duration,
     pub(super) started_at: Instant,
-
     state: Mutex<State>,
     has_updates: Notify,
 }
@@ -87,7 +86,6 @@ impl InboundFeeds {
             broker: Arc::clone(broker),
             hold,
             started_at: Instant::now(),
-
             state: Mutex::new(State {
                 sources: BTreeMap::new(),
                 last_feed: 0,

@@ -158,12 +158,16 @@ impl Inboxes {
         open.agents
             .retain(|_, inbox| !inbox.session.access().is_withdrawn() && !inbox.is_used_up());
         let max = self.config.inboxes_max.get();
-        let own_max = match caller.is_open_access {
-            true => usize::MAX,
-            false => self.config.inboxes_per_identity_max.get(),
+        let own_max = self.config.inboxes_per_identity_max.get();
+        let capacity = match caller.is_open_access {
+            // All callers have the same account, so nobody could use a reserve.
+            true => Capacity::with_reserve(max, 0),
+            false => Capacity::of(max).for_account(own_max),
         };
-        let account = self.node.account(&caller.access);
-        let charge = account.charge(Resource::Inboxes, 1, Capacity::of(max).for_account(own_max));
+        let charge = self
+            .node
+            .account(&caller.access)
+            .charge(Resource::Inboxes, 1, capacity);
         let charge = charge.map_err(|refusal| match refusal {
             Refusal::OwnLimit if own_max < max => InboxError::TooManyOfIdentity { max: own_max },
             _ => InboxError::TooMany { max },

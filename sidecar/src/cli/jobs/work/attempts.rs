@@ -26,7 +26,6 @@ pub(super) struct Attempts {
     /// Up to [`PROGRESS_MAX`] reports of progress. One more is dropped.
     progress: mpsc::Receiver<(Key, Bytes)>,
     progress_sender: mpsc::Sender<(Key, Bytes)>,
-
     events: mpsc::UnboundedReceiver<(Key, Event)>,
     event_sender: mpsc::UnboundedSender<(Key, Event)>,
     /// The reports for the present connection.
