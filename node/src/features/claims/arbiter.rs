@@ -446,6 +446,8 @@ impl Arbiter {
             .filter_map(|earlier| {
                 let later = holders
                     .clone()
+                    // After a partition, the greater number may belong to the earlier of two resumptions.
+                    .filter(|later| later.is_witnessed || !earlier.is_orphan())
                     .find(|later| later.ticket.continues(&earlier.ticket))?;
                 Some((earlier.origin, earlier.ticket.id, later.ticket.claimant()))
             })

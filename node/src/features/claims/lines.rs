@@ -31,6 +31,8 @@ impl Default for Lines {
 pub(super) struct Entry {
     pub(super) ticket: Ticket,
     pub(super) origin: Origin,
+    /// Whether this node has seen the ticket while it was resuming, and so has told it the numbers that it knew.
+    pub(super) is_witnessed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,9 +120,22 @@ impl Lines {
             .by_name
             .entry(name.clone())
             .or_insert_with(|| Vec::with_capacity(1));
-        line.retain(|other| other.ticket.id != ticket.id || other.ticket.node != ticket.node);
+        let is_same =
+            |other: &mut Entry| other.ticket.id == ticket.id && other.ticket.node == ticket.node;
+        let was_witnessed = line
+            .extract_if(.., is_same)
+            .any(|former| former.is_witnessed);
+        let is_witnessed =
+            was_witnessed || ticket.terms.fence.is_none() && ticket.terms.resumes.is_some();
         let place = line.partition_point(|other| other.ticket.rank() < ticket.rank());
-        line.insert(place, Entry { ticket, origin });
+        line.insert(
+            place,
+            Entry {
+                ticket,
+                origin,
+                is_witnessed,
+            },
+        );
     }
 
     pub(super) fn remove(&mut self, name: &Name, is_removed: impl Fn(&Entry) -> bool) {

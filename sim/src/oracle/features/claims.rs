@@ -399,6 +399,7 @@ impl Claims {
                 let is_unsettled = claim.entered < self.contacts.calm_from() + SPREAD;
                 let may_block = |rival: &History| {
                     is_unsettled
+                        || !rival.has_node(truth) && self.contacts.is_still_shown(rival.run)
                         || claim.entered <= rival.kept_until().max(self.remembered_until(rival))
                 };
                 rivals.any(may_block).then_some("claim refused as taken")
@@ -453,7 +454,12 @@ impl Claims {
         self.contacts
             .last_down
             .get(&claim.run)
-            .filter(|down| claim.replaced.is_none_or(|replaced| replaced < **down))
+            // A node that has missed the resumption keeps the orphan.
+            .filter(|down| {
+                claim
+                    .replaced
+                    .is_none_or(|replaced| replaced < self.contacts.sound_from.max(**down))
+            })
             .map_or(Duration::ZERO, |down| *down + memory)
     }
 

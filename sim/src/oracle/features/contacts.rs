@@ -153,6 +153,20 @@ impl Contacts {
         self.sound_from.max(self.last_change)
     }
 
+    /// Returns whether the last node of some host still shows this node as live.
+    pub(super) fn is_still_shown(&self, run: Run) -> bool {
+        let mut contacts = self
+            .last_runs
+            .values()
+            .filter_map(|on| self.pairs.get(&(*on, run)));
+        contacts.any(|contact| {
+            contact
+                .shown
+                .last()
+                .is_some_and(|shown| shown.end == Duration::MAX)
+        })
+    }
+
     /// Returns how long a new node may look for its peers before it grants claims.
     pub(super) fn search_time(&self, truth: &GroundTruth) -> Duration {
         let mut seeds = truth.hosts.iter().take(SEEDS);

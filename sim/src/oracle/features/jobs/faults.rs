@@ -451,6 +451,14 @@ impl Faults {
         abrupt.map(|ending| (ending.host, ending.at))
     }
 
+    /// Returns when the nodes of other hosts have ended in any way, which may have left a job with one holder.
+    pub(super) fn other_endings(&self, host: usize) -> impl Iterator<Item = Duration> {
+        self.endings
+            .iter()
+            .filter(move |ending| ending.host != host)
+            .map(|ending| ending.at)
+    }
+
     pub(super) fn has_outage_in(&self, time: &Range<Duration>) -> bool {
         self.outages.iter().any(|at| time.contains(at))
     }

@@ -140,7 +140,8 @@ impl Serial {
     fn may_be_overtaken(&self, job: &History, faults: &Faults, truth: &GroundTruth) -> bool {
         let submission = job.submits[0].at..job.confirmed().unwrap_or(truth.at);
         let may_miss_peer = submission.start + RECEIPT_WAIT <= submission.end
-            || faults.has_disk_been_full
+            // The receipt for a repeated key does not wait until the peers know the job.
+|| job.submits.len() > 1 || faults.has_disk_been_full
             || self
                 .apart_at
                 .range(submission.start..submission.end + REPORT_DELAY)
@@ -176,6 +177,8 @@ impl Serial {
         let coincide = |a: Duration, b: Duration| !faults.has_settled(a.min(b)..a.max(b));
         let may_lack_holder = endings().any(|(host, at)| {
             copies == 1
+                || faults.has_lost_store(since, truth)
+                    && faults.other_endings(host).any(|then| coincide(at, then))
                 || endings().any(|(other, then)| other != host && coincide(at, then))
                 || partitions
                     .clone()
