@@ -77,6 +77,10 @@ impl Numbers {
     /// Returns none until the data directory has a bound above the number.
     pub(super) fn next_fence(&mut self, misses_node: bool) -> Option<u64> {
         let mut fence = self.next_ticket();
+        // An earlier run without a data directory may have counted on from the same number, unheard by its peers.
+        if self.last_fence == 0 && fence > self.clock + BOUND_LEAD / 10 {
+            fence = self.raise(fence + self.clock % (BOUND_LEAD / 10));
+        }
         // Keeping to the slot all the time would let a burst of claims run far ahead of the clock.
         if misses_node || self.last_fence < self.clock {
             fence = self.raise(fence + (self.slot + SLOTS - fence % SLOTS) % SLOTS);
@@ -129,6 +133,17 @@ mod tests {
             numbers.set_clock(TODAY);
             assert!((0..5).all(|_| fences.insert(numbers.next_fence(true))));
         }
+    }
+
+    #[test]
+    fn two_runs_that_count_on_from_one_number_grant_different_ones() {
+        let [first, second] = [1_200, 2_100].map(|ms| {
+            let mut numbers = Numbers::new(&name(1), None);
+            numbers.learn(2 * TODAY.as_micros() as u64);
+            numbers.set_clock(TODAY + Duration::from_millis(ms));
+            numbers.next_fence(true)
+        });
+        assert_ne!(first, second);
     }
 
     #[test]

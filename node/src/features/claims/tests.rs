@@ -13,6 +13,7 @@ use super::arbiter::{Arbiter, Effect};
 use super::options::ClaimOptions;
 use super::ticket::{Name, Ticket};
 use super::wire::{ClaimReply, Run};
+use crate::features::resume_key::ResumeKey;
 
 const NODES: usize = 5;
 const TTL: Duration = Duration::from_secs(5);
@@ -279,4 +280,40 @@ fn a_peer_without_a_link_is_passed_only_once_its_ticket_has_arrived() {
     assert!(!is_granted_after_a_poll(&mut asker));
     asker.arbiter.add_ticket(name(), later);
     assert!(is_granted_after_a_poll(&mut asker));
+}
+
+#[test]
+fn ticket_from_the_other_side_of_a_partition_removes_no_orphan() {
+    for (is_witnessed, orphans) in [(true, false), (false, true)] {
+        let now = Instant::now();
+        let [mut host, mut crashed, other] = [0, 1, 2].map(|index| Host::start(index, 1, now));
+        host.arbiter.peer_up(crashed.run.clone());
+        host.arbiter.peer_up(other.run.clone());
+        let options = ClaimOptions {
+            mark: Some(ResumeKey::new("a secret of 16 bytes").unwrap().0),
+            resumes: Some(7),
+            ..ClaimOptions::default()
+        };
+        let key = (1, MemberId::from_bytes([1; 16]));
+        let resuming = crashed.arbiter.enter(key, &name(), None, &options).unwrap();
+        let held = |ticket: &Ticket, number| {
+            let mut ticket = ticket.clone();
+            ticket.terms.fence = Some(7);
+            ticket.terms.number = number;
+            ticket
+        };
+        host.arbiter.add_ticket(name(), held(&resuming, 10));
+        host.arbiter.peer_down(&crashed.key());
+
+        let resuming = Ticket {
+            node: other.run.node.clone(),
+            id: MemberId::from_bytes([2; 16]),
+            ..resuming
+        };
+        if is_witnessed {
+            host.arbiter.add_ticket(name(), resuming.clone());
+        }
+        host.arbiter.add_ticket(name(), held(&resuming, 20));
+        assert_eq!(host.arbiter.force_release(&name(), None), orphans);
+    }
 }

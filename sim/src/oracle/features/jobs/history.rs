@@ -186,7 +186,12 @@ impl History {
         let mut failures = 0;
         for run in &self.runs {
             let ended = run.ended.unwrap_or(truth.at);
-            if self.may_overlook(run, ended, faults) {
+            // An owner that has not heard of a resumption has not heard of the answer either.
+            let is_unheard = run
+                .moves
+                .as_ref()
+                .is_some_and(|moves| moves.may_be_late(self.wait_for_agent(), faults, truth.at));
+            if is_unheard || self.may_overlook(run, ended, faults) {
                 continue;
             }
             let act = run.act.filter(|_| !faults.may_lose_answer(run.host, ended));
