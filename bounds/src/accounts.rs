@@ -8,6 +8,7 @@
 //! Accounts never take anything away, and never wait. The feature that asks decides what a refusal means.
 
 mod capacity;
+mod owner;
 mod resource;
 mod shortage;
 
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 
 pub use self::capacity::Capacity;
 use self::capacity::Fill;
+pub use self::owner::Owner;
 pub use self::resource::Resource;
 pub use self::shortage::Shortage;
 use self::shortage::Shortages;
@@ -49,20 +51,6 @@ struct Pool {
     /// The last account that has been charged while it was the only one. The lock also makes the check and the
     /// taking of a charge one step.
     last_alone: Mutex<Weak<Account>>,
-}
-
-/// The party whose account it is.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Owner {
-    /// The node itself, which holds data for its peers.
-    Node,
-    /// A connection without an identity, with the name of its agent, which may be empty.
-    Connection(Box<str>),
-    /// A configured identity. All HTTP callers without an identity may share the empty name.
-    Identity(Box<str>),
-    /// A user with a signed token.
-    User(Box<str>),
 }
 
 /// The amounts that one [`Owner`] holds on one node.
@@ -322,19 +310,6 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.set(0);
-    }
-}
-
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Node => f.write_str("the traffic to other nodes"),
-            Self::Connection(name) | Self::Identity(name) if name.is_empty() => {
-                f.write_str("a client without an identity")
-            }
-            Self::Connection(agent) => write!(f, "a connection of agent {agent}"),
-            Self::Identity(name) | Self::User(name) => write!(f, "identity {name}"),
-        }
     }
 }
 

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{Owner, Resource};
+use super::owner::Owner;
+use super::resource::Resource;
 
 /// A resource for which the node has recently refused something.
 #[derive(Debug, Clone, PartialEq, Eq)]
