@@ -18,7 +18,7 @@ const SETTINGS: &str = r#"
     [gateway]
     ping_interval = "1h"
     [limits]
-    sessions_max = 11_000
+    sessions_max = 12_000
     # The script that starts the cluster has no credentials.
     [[identities]]
     name = "script"
