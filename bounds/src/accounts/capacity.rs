@@ -22,7 +22,7 @@ pub struct Capacity {
 /// The amounts of a resource that are held.
 pub(super) struct Fill {
     pub(super) all: usize,
-    /// None unless the asking account is that of a user.
+    /// The total of all users, if the asking account belongs to a user.
     pub(super) users: Option<usize>,
     pub(super) account: usize,
     pub(super) is_alone: bool,

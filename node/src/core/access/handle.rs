@@ -78,7 +78,7 @@ pub(crate) trait Holder: fmt::Debug + Send + Sync {
     fn withdraw(self: Arc<Self>);
 }
 
-/// Lists one session among those of its access, until it is dropped.
+/// Registers a session with its access, so that changes of rights reach the session. Dropping it unregisters.
 #[derive(Debug)]
 pub(crate) struct SessionSlot {
     identity: Arc<AccessState>,

@@ -31,7 +31,7 @@ pub(crate) type Status = Result<Option<u64>, ClaimError>;
 
 type Cleanup = Box<dyn FnOnce() + Send>;
 
-/// Whatever counts a claim towards limits. It is dropped with the ticket.
+/// The guards that count a claim towards the limits of its claimant until its ticket is withdrawn.
 type Counted = Box<dyn Send>;
 
 pub(crate) struct Claims {
