@@ -16,15 +16,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tracing::warn;
 
 pub use self::capacity::Capacity;
 use self::capacity::Fill;
 pub use self::owner::Owner;
 pub use self::resource::Resource;
 pub use self::shortage::Shortage;
-use self::shortage::Shortages;
+use crate::recent::RecentCases;
 
 /// The accounts of one node. An account exists only while it has a session or a charge, which bounds their number.
 #[derive(Default)]
@@ -33,7 +35,7 @@ pub struct Accounts {
     open: Mutex<Open>,
     /// The number of accounts apart from the node's own.
     clients: AtomicUsize,
-    shortages: Shortages,
+    shortages: RecentCases<Resource, Shortage>,
 }
 
 #[derive(Default)]
@@ -121,14 +123,28 @@ impl Accounts {
 
     /// Returns the resources for which the node has refused something in the last five minutes.
     pub fn shortages(&self) -> Vec<Shortage> {
-        self.shortages.recent()
+        self.shortages.all()
     }
 
     /// Shows the operator that the node has refused something for lack of this resource.
     #[cold]
     pub fn report_shortage(&self, resource: Resource) {
-        self.shortages
-            .record(resource, || self.largest_holder(resource));
+        // The search for the largest holder reads all accounts.
+        if self.shortages.has_within(&resource, Duration::from_secs(1)) {
+            return;
+        }
+        let shortage = Shortage {
+            resource,
+            largest: self.largest_holder(resource),
+        };
+        if let Some(shortage) = self.shortages.record(resource, shortage) {
+            warn!(
+                limit = resource.name(),
+                "{}: {}",
+                shortage.problem(),
+                shortage.remedy()
+            );
+        }
     }
 
     fn largest_holder(&self, resource: Resource) -> Option<(Owner, usize)> {

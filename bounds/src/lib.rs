@@ -30,10 +30,12 @@ pub mod address;
 mod count;
 #[cfg(feature = "schemars")]
 mod json_schema;
+mod recent;
 mod time;
 mod token_bucket;
 
 pub use count::{Count, CountError};
+pub use recent::RecentCases;
 pub use time::{Time, TimeError};
 pub use token_bucket::TokenBucket;
 

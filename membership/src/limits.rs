@@ -1,12 +1,9 @@
 //! Remembers and logs the limits that have kept subscriptions or nodes out of a view.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
 
-use parking_lot::Mutex;
+use tidings_bounds::RecentCases;
 use tidings_identity::NodeId;
-use tokio::time::Instant;
 use tracing::warn;
 
 /// A limit of membership.
@@ -38,14 +35,7 @@ pub struct ReachedLimit {
 
 /// The latest case of each limit on this node, and on any of its peers.
 #[derive(Debug, Default)]
-pub(crate) struct ReachedLimits(Mutex<BTreeMap<(Limit, bool), Case>>);
-
-#[derive(Debug)]
-struct Case {
-    reached: ReachedLimit,
-    at: Instant,
-    logged_at: Instant,
-}
+pub(crate) struct ReachedLimits(RecentCases<(Limit, bool), ReachedLimit>);
 
 impl Limit {
     /// All limits.
@@ -130,32 +120,13 @@ impl ReachedLimits {
     }
 
     pub(crate) fn recent(&self) -> Vec<ReachedLimit> {
-        let cases = self.0.lock();
-        let recent = cases.values().filter(|case| case.at.elapsed() < SHOWN_FOR);
-        recent.map(|case| case.reached.clone()).collect()
+        self.0.all()
     }
 
     fn record(&self, reached: ReachedLimit) {
-        let at = Instant::now();
-        let key = (reached.limit, reached.refused_by.is_some());
-        let mut cases = self.0.lock();
-        let logged_at = cases.get(&key).map(|case| case.logged_at);
-        let logged_at = logged_at.filter(|logged_at| at < *logged_at + LOG_INTERVAL);
-        if logged_at.is_none() {
+        let kind = (reached.limit, reached.refused_by.is_some());
+        if let Some(reached) = self.0.record(kind, reached) {
             warn!(limit = reached.limit.name(), "{reached}");
         }
-        let logged_at = logged_at.unwrap_or(at);
-        cases.insert(
-            key,
-            Case {
-                reached,
-                at,
-                logged_at,
-            },
-        );
     }
 }
-
-/// Longer than the pauses after which a refused state or refused subscriptions are sent again.
-const SHOWN_FOR: Duration = Duration::from_secs(300);
-const LOG_INTERVAL: Duration = Duration::from_secs(60);

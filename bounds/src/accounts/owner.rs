@@ -16,6 +16,16 @@ pub enum Owner {
     User(Box<str>),
 }
 
+impl Owner {
+    /// Returns the name of its identity, unless it has none.
+    pub fn identity(&self) -> Option<&str> {
+        match self {
+            Self::Identity(name) | Self::User(name) if !name.is_empty() => Some(name),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

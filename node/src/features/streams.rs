@@ -21,6 +21,7 @@ mod outbound_feeds;
 mod readers;
 pub(crate) mod remote_stream;
 pub(crate) mod serving;
+mod shares;
 mod store;
 pub(crate) mod stream_error;
 pub(crate) mod stream_id;

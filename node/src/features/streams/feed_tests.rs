@@ -73,7 +73,12 @@ impl World {
             bytes_max: 1 << 20,
             kept: LEASE,
         });
-        store.open(Scope::default(), writer_waits.then_some(LEASE), now);
+        store.open(
+            Scope::default(),
+            &tidings_bounds::accounts::Owner::Node,
+            writer_waits.then_some(LEASE),
+            now,
+        );
         Self {
             store,
             outbound: OutboundFeeds::new(),

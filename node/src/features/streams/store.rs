@@ -1,11 +1,11 @@
 //! The streams of a node and the bounds of their storage. It has no I/O and no clock:
 //! callers pass the time.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_bounds::accounts::Charge;
+use tidings_bounds::accounts::{Charge, Owner};
 use tidings_membership::Scope;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, SetOnce};
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::chunk_log::{ChunkLog, StreamEnd, StreamSlice};
 use super::label::{Label, NameClaim};
 use super::readers::Readers;
+use super::shares::Shares;
 use super::stream_error::{STOPPED_REASON, StreamError};
 
 /// The bounds of the storage.
@@ -26,8 +27,8 @@ pub(crate) struct Bounds {
 }
 
 /// The streams of this run of a node, within the [bounds](Bounds) that `Limits` sets. A stream that
-/// is too long drops its oldest chunks. If all are too long, or too many, the stream that ended
-/// first is forgotten. If none has ended, the largest drops chunks, and one more stream is refused.
+/// is too long drops its oldest chunks. If all are too long, or too many, the identity with the most
+/// loses the stream that ended first. If none has ended, the largest drops chunks, and one more stream is refused.
 ///
 /// If a writer waits for its reader, the unread chunks are never dropped. They may take half of each
 /// bound. Beyond that a stream may have one unread chunk, so that it never waits for other streams.
@@ -36,8 +37,10 @@ pub(crate) struct Store {
     bounds: Bounds,
     last: u64,
     streams: BTreeMap<u64, StoredStream>,
-    /// The ended streams, in the order in which they ended.
-    ended: VecDeque<(Instant, u64)>,
+    /// The ended streams, by keys in the order in which they ended.
+    ended: BTreeMap<u64, (Instant, u64)>,
+    last_ended: u64,
+    shares: Shares,
     /// The complete streams that join `ended` only when they are read, or at this deadline.
     unread_until: BTreeMap<u64, Instant>,
     bytes: usize,
@@ -54,6 +57,8 @@ pub(super) type Interruption = Arc<SetOnce<Option<StreamError>>>;
 #[derive(Debug)]
 struct StoredStream {
     scope: Scope,
+    /// The identity of its writer.
+    identity: Arc<str>,
     log: ChunkLog,
     /// How long the writer waits for a reader that does not advance; none if it never waits.
     reader_timeout: Option<Duration>,
@@ -74,6 +79,10 @@ impl StoredStream {
         self.log.bytes_from(self.unread_from)
     }
 
+    fn droppable_bytes(&self) -> usize {
+        self.log.bytes() - self.unread_bytes()
+    }
+
     fn trim(&mut self, bytes_max: usize) {
         self.log.trim(bytes_max, self.unread_from);
     }
@@ -85,7 +94,9 @@ impl Store {
             bounds,
             last: 0,
             streams: BTreeMap::new(),
-            ended: VecDeque::new(),
+            ended: BTreeMap::new(),
+            last_ended: 0,
+            shares: Shares::default(),
             unread_until: BTreeMap::new(),
             bytes: 0,
             unread_bytes: 0,
@@ -104,31 +115,41 @@ impl Store {
     pub(crate) fn open(
         &mut self,
         scope: Scope,
+        writer: &Owner,
         reader_timeout: Option<Duration>,
         now: Instant,
     ) -> Option<u64> {
-        self.last = self.open_as(self.next_number(), scope, reader_timeout, now)?;
+        self.last = self.open_as(self.next_number(), scope, writer, reader_timeout, now)?;
         Some(self.last)
     }
 
     /// Like [`open`](Self::open), with a number that nobody can guess and that `open` never reaches.
-    pub(crate) fn open_secretly(&mut self, scope: Scope, now: Instant) -> Option<u64> {
-        self.open_as(rand::random::<u64>() | 1 << 63, scope, None, now)
+    pub(crate) fn open_secretly(
+        &mut self,
+        scope: Scope,
+        writer: &Owner,
+        now: Instant,
+    ) -> Option<u64> {
+        self.open_as(rand::random::<u64>() | 1 << 63, scope, writer, None, now)
     }
 
     fn open_as(
         &mut self,
         number: u64,
         scope: Scope,
+        writer: &Owner,
         reader_timeout: Option<Duration>,
         now: Instant,
     ) -> Option<u64> {
         self.expire(now);
-        if self.streams.len() >= self.bounds.streams_max && !self.forget_oldest() {
-            return None;
+        if self.streams.len() >= self.bounds.streams_max {
+            self.forget(self.shares.first_to_give_way(|share| share.streams)?);
         }
+        let identity = writer.identity().unwrap_or_default().into();
+        self.shares.change(&identity, |share| share.streams += 1);
         let stored = StoredStream {
             scope,
+            identity,
             log: ChunkLog::default(),
             reader_timeout,
             unread_from: reader_timeout.map_or(u64::MAX, |_| 0),
@@ -298,10 +319,10 @@ impl Store {
         for (number, _) in overdue.collect::<Vec<_>>() {
             self.retire(number, now);
         }
-        while let Some((at, _)) = self.ended.front()
+        while let Some((&key, (at, _))) = self.ended.first_key_value()
             && now.duration_since(*at) >= self.bounds.kept
         {
-            self.forget_oldest();
+            self.forget(key);
         }
     }
 
@@ -320,7 +341,11 @@ impl Store {
         if let Some(stored) = self.streams.get_mut(&number) {
             self.bytes -= stored.log.bytes();
             self.unread_bytes -= stored.unread_bytes();
+            let before = stored.droppable_bytes();
             change(stored);
+            self.shares.change(&stored.identity, |share| {
+                share.bytes = share.bytes - before + stored.droppable_bytes()
+            });
             self.bytes += stored.log.bytes();
             self.unread_bytes += stored.unread_bytes();
         }
@@ -343,19 +368,26 @@ impl Store {
             stored.unread_from = u64::MAX;
             stored.charge = None;
         });
-        self.ended.push_back((now, number));
+        self.last_ended += 1;
+        self.ended.insert(self.last_ended, (now, number));
+        self.shares
+            .change(&self.streams[&number].identity, |share| {
+                share.ended.push_back(self.last_ended)
+            });
     }
 
-    /// Removes the stream that ended first. Returns false if none has ended.
-    fn forget_oldest(&mut self) -> bool {
-        let Some((_, number)) = self.ended.pop_front() else {
-            return false;
-        };
-        if let Some(stored) = self.streams.remove(&number) {
+    /// Removes the ended stream with this key, which is the first of its share.
+    fn forget(&mut self, key: u64) {
+        let ended = self.ended.remove(&key);
+        if let Some(stored) = ended.and_then(|(_, number)| self.streams.remove(&number)) {
             self.bytes -= stored.log.bytes();
+            self.shares.change(&stored.identity, |share| {
+                share.streams -= 1;
+                share.bytes -= stored.droppable_bytes();
+                share.ended.pop_front();
+            });
             stored.changed.notify_waiters();
         }
-        true
     }
 
     /// Drops the chunks of one transfer that its reader has confirmed. Returns false if there are none.
@@ -371,18 +403,27 @@ impl Store {
     }
 
     /// Drops confirmed chunks, then ended streams, then the oldest chunks of the largest stream, until
-    /// the total is within its bound.
+    /// the total is within its bound. The open streams of an identity that has half of all go before the ended ones of others.
     fn make_room(&mut self) {
         // Unread chunks beyond their half must not cost other streams their chunks.
         let overdraft = self.unread_bytes.saturating_sub(self.bounds.bytes_max / 2);
         let bytes_max = self.bounds.bytes_max + overdraft;
         while self.bytes > bytes_max {
-            if self.drop_confirmed() || self.forget_oldest() {
+            if self.drop_confirmed() {
                 continue;
             }
-            let streams = self.streams.iter();
-            let largest =
-                streams.max_by_key(|(_, stored)| stored.log.bytes() - stored.unread_bytes());
+            let greedy = self.shares.live_beyond(self.bounds.bytes_max / 2);
+            if greedy.is_none()
+                && let Some(key) = self.shares.first_to_give_way(|share| share.bytes)
+            {
+                self.forget(key);
+                continue;
+            }
+            let streams = self
+                .streams
+                .iter()
+                .filter(|(_, stored)| greedy.is_none_or(|identity| *identity == stored.identity));
+            let largest = streams.max_by_key(|(_, stored)| stored.droppable_bytes());
             let Some((&number, largest)) = largest else {
                 return;
             };
@@ -441,7 +482,7 @@ mod tests {
                 match deed {
                     Deed::Open => {
                         let open = written.values().filter(|(_, ended)| !ended).count();
-                        let number = store.open(scope(), None, now);
+                        let number = store.open(scope(), &Owner::Node, None, now);
                         prop_assert_eq!(number.is_none(), open == BOUNDS.streams_max);
                         written.extend(number.map(|number| (number, Default::default())));
                     }
@@ -483,7 +524,7 @@ mod tests {
     #[test]
     fn a_stream_can_be_read_in_its_scope_until_some_time_after_its_end() {
         let (mut store, now) = (Store::new(BOUNDS), Instant::now());
-        let number = store.open(scope(), None, now).unwrap();
+        let number = store.open(scope(), &Owner::Node, None, now).unwrap();
         store.push(number, b"a");
         assert!(store.read(&"other".parse().unwrap(), number, 0).is_none());
         store.expire(now + 2 * BOUNDS.kept);
@@ -502,9 +543,13 @@ mod tests {
     fn transfers_whose_readers_keep_up_displace_no_ended_stream() {
         let now = Instant::now();
         let mut store = Store::new(BOUNDS);
-        let ended = store.open(scope(), None, now).unwrap();
+        let ended = store.open(scope(), &Owner::Node, None, now).unwrap();
         store.end(ended, StreamEnd::Complete, now);
-        let transfers = [(); 3].map(|()| store.open(scope(), Some(BOUNDS.kept), now).unwrap());
+        let transfers = [(); 3].map(|()| {
+            store
+                .open(scope(), &Owner::Node, Some(BOUNDS.kept), now)
+                .unwrap()
+        });
         for transfer in transfers.repeat(20) {
             let written = store.push(transfer, b"a");
             store.confirm(transfer, written, now);
@@ -520,7 +565,9 @@ mod tests {
             ..BOUNDS
         });
         for _ in 0..20 {
-            let number = store.open(scope(), Some(BOUNDS.kept), now).unwrap();
+            let number = store
+                .open(scope(), &Owner::Node, Some(BOUNDS.kept), now)
+                .unwrap();
             while store.has_room(number) {
                 store.push(number, b"x");
             }
@@ -528,7 +575,7 @@ mod tests {
             store.end(number, StreamEnd::Complete, now);
         }
         for _ in 0..3 {
-            let number = store.open(scope(), None, now).unwrap();
+            let number = store.open(scope(), &Owner::Node, None, now).unwrap();
             for _ in 0..9 {
                 store.push(number, b"x");
             }
@@ -547,7 +594,9 @@ mod tests {
         });
         // The last reader names an offset that does not exist.
         let numbers = [0, 1, 2, 3].map(|confirmed| {
-            let number = store.open(scope(), Some(timeout), now).unwrap();
+            let number = store
+                .open(scope(), &Owner::Node, Some(timeout), now)
+                .unwrap();
             store.push(number, b"a");
             store.push(number, b"b");
             store.end(number, StreamEnd::Complete, now);
@@ -568,7 +617,7 @@ mod tests {
     fn the_largest_stream_loses_chunks_if_none_has_ended() {
         let (mut store, now) = (Store::new(BOUNDS), Instant::now());
         let numbers: Vec<u64> = (0..3)
-            .map(|_| store.open(scope(), None, now).unwrap())
+            .map(|_| store.open(scope(), &Owner::Node, None, now).unwrap())
             .collect();
         for _ in 0..4 {
             store.push(numbers[0], b"x");
@@ -582,5 +631,28 @@ mod tests {
         }
         let dropped = [0, 1, 2].map(|n| begins(&store, n));
         assert_eq!(dropped, [0, 1, 0]);
+    }
+
+    #[test]
+    fn flood_of_one_identity_does_not_push_out_the_ended_stream_of_another() {
+        for (chunks, ends) in [(0, true), (5, true), (5, false)] {
+            let mut store = Store::new(BOUNDS);
+            let now = Instant::now();
+            let quiet = store
+                .open(scope(), &Owner::User("quiet".into()), None, now)
+                .unwrap();
+            store.push(quiet, b"x");
+            store.end(quiet, StreamEnd::Complete, now);
+            for _ in 0..if ends { 20 } else { 3 } {
+                let number = store
+                    .open(scope(), &Owner::User("greedy".into()), None, now)
+                    .unwrap();
+                (0..chunks).for_each(|_| _ = store.push(number, b"x"));
+                if ends {
+                    store.end(number, StreamEnd::Complete, now);
+                }
+            }
+            assert!(store.has(&scope(), quiet) && store.bytes <= BOUNDS.bytes_max);
+        }
     }
 }

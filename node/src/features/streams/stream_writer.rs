@@ -55,7 +55,12 @@ impl StreamWriter {
         let reader_timeout = reader_timeout.map(|timeout| timeout.min(READER_TIMEOUT_MAX));
         let scope = id.storage_scope(&session.routes().scope);
         let charge = charge(&*session)?;
-        let number = store.open(scope, reader_timeout, Instant::now());
+        let number = store.open(
+            scope,
+            charge.account().owner(),
+            reader_timeout,
+            Instant::now(),
+        );
         drop(store);
         let mut writer = Self::of(session, number, id.name, charge)?;
         writer.is_live = is_live;
@@ -68,11 +73,11 @@ impl StreamWriter {
     pub(crate) fn open_for_job(session: Arc<dyn StreamSession>) -> Result<Self, StreamError> {
         let charge = charge(&*session)?;
         let scope = session.routes().scope.clone();
-        let number = session
-            .streams()
-            .store
-            .lock()
-            .open_secretly(scope, Instant::now());
+        let number = session.streams().store.lock().open_secretly(
+            scope,
+            charge.account().owner(),
+            Instant::now(),
+        );
         let mut writer = Self::of(session, number, None, charge)?;
         writer.is_job_output = true;
         Ok(writer)
