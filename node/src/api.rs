@@ -155,8 +155,9 @@ pub mod jobs {
     pub use crate::features::jobs::guard::ScheduledRun;
     pub use crate::features::jobs::id::{JobId, JobIdError};
     pub use crate::features::jobs::info::{
-        JobAction, JobChanges, JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState,
-        JobStream, JobTopic, JobTopics, NextStream, ScheduleHistory, StopReason,
+        JobAction, JobChanges, JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobSearch,
+        JobState, JobStream, JobTopic, JobTopics, NextStream, PayloadStart, ScheduleHistory,
+        StopReason,
     };
     pub use crate::features::jobs::options::{Due, JobOptions, SubmitOptions};
     pub use crate::features::jobs::schedule::{Schedule, ScheduleError};

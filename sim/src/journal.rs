@@ -119,6 +119,13 @@ impl Tally {
     pub fn add(&self, situation: &'static str) {
         *self.0.borrow_mut().entry(situation).or_default() += 1;
     }
+
+    /// Counts a situation if it applies.
+    pub fn add_if(&self, applies: bool, situation: &'static str) {
+        if applies {
+            self.add(situation);
+        }
+    }
 }
 
 struct State {

@@ -129,7 +129,7 @@ async function markup(page) {
 async function jobs(page, requests) {
   const topic = "<img/src=x/onerror=alert(1)>";
   const text = `"><img src=x onerror=alert(1)>`;
-  const post = (path, body) => fetch(cluster.url(1, `/v1/${path}`), { method: "POST", body });
+  const post = (path, body, headers) => fetch(cluster.url(1, `/v1/${path}`), { method: "POST", body, headers });
   const jobRequests = () => requests.filter((url) => url.includes("/v1/jobs")).length;
   const { id } = await (await post(`topics/${encodeURIComponent(topic)}/jobs`, text)).json();
   await post("topics/mail/jobs", "unread");
@@ -145,14 +145,16 @@ async function jobs(page, requests) {
   await page.keyboard.press("4");
   await shows(page, "#job-topics tr", "mail▲ 0100000");
   await shows(page, "#job-list", text);
-  await post(`attempts/${token}/reject`, `broken ${text}`);
+  await fetch(cluster.url(1, "/v1/topics/part/jobs"), { method: "POST", headers: { "Tidings-Parent": id } });
+  await post(`attempts/${token}/reject`, `broken ${text}`, { "Tidings-Traceback": text });
   await events.cancel();
   await page.getByRole("link", { name: "failed" }).click();
   await shows(page, "#job-list tbody", /^…\w+<img.*✕ failed1.*broken[^…]*$/);
   await page.getByRole("link", { name: id.slice(-8) }).click();
   await shows(page, "#job-facts", `broken ${text}`);
-  await shows(page, "#job-text", text);
+  await shows(page, "#job-texts", `Traceback${text}Payload${text}`);
   assert.equal(await page.locator("main img").count(), 0);
+  await shows(page, "#job-child-list", "part");
   await page.getByRole("button", { name: "Retry job" }).click();
   await page.getByRole("button", { name: "Cancel job" }).click();
   await shows(page, "#job-facts", "cancelled since");
@@ -258,6 +260,17 @@ async function claims(page) {
   await page.keyboard.press("4");
   await page.getByRole("link", { name: (await submit()).slice(-8) }).click();
   await shows(page, "#job-facts", `Serial key${text}Waits for${first}`);
+  const { id } = await (await fetch(cluster.url(1, "/v1/topics/talk/jobs"), { method: "POST", body: "question" })).json();
+  await shows(page, "#job-list", "talk");
+  await page.getByRole("link", { name: text }).first().click();
+  await shows(page, "#job-list tbody", /^(…\w+chat[^…]*){2}$/);
+
+  await page.evaluate(`location.hash = "#jobs///${id}"`);
+  const worker = await cluster.agent(1, {});
+  const [{ reply }] = await Array.fromAsync(worker.subscribe("$TIDINGS.job.work.1.talk", { max: 1 }));
+  worker.publish(`${reply}.write`, "tokens");
+  worker.publish(reply, "answer");
+  await shows(page, "#job-texts", "PayloadquestionOutputtokensResultanswer");
   assert.equal(await page.locator("main img").count(), 0);
 }
 

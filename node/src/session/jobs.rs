@@ -15,8 +15,8 @@ use crate::features::jobs::actions::BulkChange;
 use crate::features::jobs::error::JobError;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{
-    JobAction, JobChanges, JobFilter, JobInfo, JobPage, JobReceipt, JobState, JobStream, JobTopics,
-    NextStream,
+    JobAction, JobChanges, JobFilter, JobInfo, JobPage, JobReceipt, JobSearch, JobState, JobStream,
+    JobTopics, NextStream,
 };
 use crate::features::jobs::options::{JobOptions, SubmitOptions};
 use crate::features::jobs::protocol::WorkerProfile;
@@ -237,7 +237,20 @@ impl Jobs {
     /// # Errors
     /// When the session has ended, or `filter.after` is not from an earlier page.
     pub async fn list(&self, filter: JobFilter) -> Result<JobPage, JobError> {
-        self.while_open(self.0.router().list(&*self.0, filter))
+        self.search(filter.into()).await
+    }
+
+    /// Like [`list`](Self::list), with further options.
+    ///
+    /// # Errors
+    /// As `list`.
+    pub async fn search(&self, mut search: JobSearch) -> Result<JobPage, JobError> {
+        if let Some((user, key)) = self.0.access.user().zip(search.serial.as_mut())
+            && !user.has_serial_key(key)
+        {
+            *key = user.serial_key(key);
+        }
+        self.while_open(self.0.router().list(&*self.0, search))
             .await
     }
 
@@ -267,7 +280,8 @@ impl Jobs {
         self.change(id, JobAction::Retry).await
     }
 
-    /// Lets a job that waits for its time, or for the end of a backoff, go to a worker now.
+    /// Lets a job that waits for its time, or for the end of a backoff, go to a worker now. If the job is running,
+    /// and its worker then [postpones](Job::retry_after) it or fails, the next attempt begins at once.
     ///
     /// A schedule creates an extra run, even while it is paused, and the answer describes that run. If its
     /// last run has not ended, that run takes the place of a new one.
@@ -390,6 +404,10 @@ impl Sight for SessionState {
                 .access
                 .authorise(operation.needs, Some(target), counters)
                 .is_ok()
+    }
+
+    fn sees_tracebacks(&self) -> bool {
+        self.access.user().is_none()
     }
 
     fn counts(&self, topic: &Topic) -> bool {

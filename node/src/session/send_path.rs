@@ -182,10 +182,10 @@ impl SessionState {
         message.headers.remove_claims_of_client();
         let sender = self.sender.load();
         let submitter = (self.id.number(), &self.routes.scope, &**sender);
-        // With shared serial keys, one user could hold up the jobs of another.
+
         let of_user = self.access.user().zip(options.serial.as_ref());
         let of_user = of_user.map(|(user, key)| SubmitOptions {
-            serial: Some(format!("{}/{key}", user.identity())),
+            serial: Some(user.serial_key(key)),
             ..options.clone()
         });
         let options = of_user.as_ref().unwrap_or(options);

@@ -1,5 +1,6 @@
 //! Jobs through the library. The simulator covers their faults in depth.
 
+mod debugging;
 mod managing;
 mod output;
 mod rules;

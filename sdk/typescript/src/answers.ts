@@ -108,7 +108,10 @@ export interface Job {
   id: string;
   last_error?: string;
   owner: string;
+  parent?: string;
   payload?: JobBytes;
+  payload_bytes?: number;
+  payload_start?: JobBytes;
   progress?: string;
   result?: JobBytes;
   run_of?: string;
@@ -119,6 +122,7 @@ export interface Job {
   state: JobState;
   submitted_ms: number;
   topic: string;
+  traceback?: string;
   waits_for?: string;
   worker?: string;
   worker_node?: string;

@@ -412,3 +412,16 @@ async fn refusal_of_a_large_payload_names_the_setting_and_streams() {
         }
     }
 }
+
+#[tokio::test]
+async fn worker_is_told_whether_a_job_may_have_begun_before() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    script.submit("/v1/topics/a/jobs", "").await;
+    let mut worker = script.work("/v1/topics/a/workers").await;
+    for (is_redelivered, report) in [(false, "release"), (true, "done")] {
+        let job = worker.expect("job").await;
+        assert_eq!(job["redelivered"], is_redelivered);
+        script.report(&job, report, "").await;
+    }
+}

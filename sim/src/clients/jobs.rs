@@ -310,6 +310,7 @@ pub(super) fn record_beginning(
         job: script.job,
         id: job.id(),
         attempt: job.attempt(),
+        is_redelivered: job.is_redelivered(),
         sender,
     };
     journal.record(TraceEvent::Job { event });

@@ -87,6 +87,7 @@ async fn run(clients: JobClients, job: Job) {
         schedule: plan.schedule,
         version,
         id: job.id(),
+        is_redelivered: job.is_redelivered(),
     });
     let work = Duration::from_millis(plan.work_ms);
     let is_stopped = timeout(work, job.stopped()).await.is_ok();

@@ -113,6 +113,10 @@ impl Swarm {
         if lacks {
             println!("VIOLATION never occurred: {}", never.join(", "));
         }
+        let too_frequent = situations.too_frequent();
+        if !too_frequent.is_empty() {
+            println!("VIOLATION too frequent: {}", too_frequent.join(", "));
+        }
         let Range { start, end } = self.seeds;
         report::end(
             hash,
@@ -121,7 +125,7 @@ impl Swarm {
                 self.additions.options()
             ),
         );
-        Ok(failed == 0 && !lacks)
+        Ok(failed == 0 && !lacks && too_frequent.is_empty())
     }
 }
 

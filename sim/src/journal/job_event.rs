@@ -95,6 +95,8 @@ pub enum JobEvent {
         id: JobId,
         /// The attempt number that came with it.
         attempt: u32,
+        /// Whether it came with the warning that a worker may have begun it before.
+        is_redelivered: bool,
         /// The host and the submitter that the job names as its sender.
         sender: Option<(usize, u64)>,
     },
@@ -158,6 +160,8 @@ pub enum JobEvent {
         version: u64,
         /// The job's id.
         id: JobId,
+        /// Whether it came with the warning that a worker may have begun it before.
+        is_redelivered: bool,
     },
     /// A tick has ended.
     TickEnded {

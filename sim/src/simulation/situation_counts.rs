@@ -36,11 +36,24 @@ pub const SITUATIONS: &[&str] = &[
     "host starved",
     "job cancelled while running",
     "job deleted",
+    "job delivered",
+    "job hand-over owed its success",
     "job key repeated",
+    "job owed its delay",
+    "job owed its deletion",
+    "job owed its order",
+    "job owed its second copy",
+    "job owed its survival",
+    "job owed its survival after a lost store",
+    "job owed its survival with a reused key",
+    "job owed its warning",
+    "job owed one job for its key",
     "job past its deadline",
     "job postponed",
     "job refused by a full disk",
+    "job repeated after a fault",
     "job taken over",
+    "job warned of without a cause",
     "jobs handed over",
     "leave during a split",
     "liar paused",
@@ -74,6 +87,7 @@ pub const SITUATIONS: &[&str] = &[
     "queue of a slow link full",
     "queue to a peer full",
     "restart before detection",
+    "schedule owed its pace",
     "schedule replaced",
     "session cut off",
     "simultaneous dial",
@@ -120,6 +134,14 @@ pub const CLAIM_SITUATIONS: &[&str] = &[
     "serial turn owed no overlap",
 ];
 
+/// The situations that may affect only so many percent of all deliveries of jobs. The oracle allows each single one.
+const SHARES_MAX: [(&str, u64); 2] = [
+    ("job repeated after a fault", 3),
+    ("job warned of without a cause", 50),
+];
+/// The shares of fewer deliveries vary too much.
+const DELIVERIES_MIN: u64 = 2_000;
+
 impl Default for SituationCounts {
     fn default() -> Self {
         Self {
@@ -153,6 +175,17 @@ impl SituationCounts {
             .iter()
             .filter(|(name, times)| **times == 0 && required.contains(&name.as_str()))
             .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    /// Returns the situations that have affected too many deliveries of jobs.
+    pub fn too_frequent(&self) -> Vec<&str> {
+        let deliveries = self.counts["job delivered"].max(DELIVERIES_MIN);
+        let shares = SHARES_MAX.into_iter();
+        shares
+            .filter_map(|(name, percent)| {
+                (100 * self.counts[name] > percent * deliveries).then_some(name)
+            })
             .collect()
     }
 

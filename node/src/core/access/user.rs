@@ -90,6 +90,19 @@ impl User {
         changes.overdrawn_until(now)
     }
 
+    /// Returns a serial key as it is stored. With shared keys, one user could hold up the jobs of another.
+    #[cfg(feature = "jobs")]
+    pub(crate) fn serial_key(&self, key: &str) -> String {
+        format!("{}/{key}", self.identity())
+    }
+
+    /// Whether a serial key is in the form in which this user's keys are stored and listed.
+    #[cfg(feature = "jobs")]
+    pub(crate) fn has_serial_key(&self, key: &str) -> bool {
+        key.strip_prefix(self.identity())
+            .is_some_and(|rest| rest.starts_with('/'))
+    }
+
     pub(crate) fn agent(&self) -> &AgentName {
         &self.0.agent
     }

@@ -79,7 +79,7 @@ impl Router {
                 after,
                 limit: PAGE_MAX,
             };
-            let mut page = self.list(sight, filter).await?;
+            let mut page = self.list(sight, filter.into()).await?;
             page.jobs
                 .retain(|job| !(bulk.keeps_schedules && job.id.is_schedule()));
             // Deleting a schedule changes its run, which would then count as skipped.

@@ -8,7 +8,8 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::protocol::JobMessage;
-use crate::core::questions::{decode, encode, encode_into};
+use super::wire;
+use crate::core::questions::encode;
 use crate::features::frame_marks;
 
 /// One end of a channel.
@@ -64,12 +65,15 @@ impl Channel {
         self.owes_frame = true;
     }
 
-    pub(super) fn push(&mut self, message: &JobMessage) {
+    /// Queues a message for a peer with this version of the protocol.
+    pub(super) fn push(&mut self, message: JobMessage, version: u16) {
         self.unsent.put_u32(0);
         let start = self.unsent.len();
-        encode_into(message, &mut self.unsent);
-        let length = (self.unsent.len() - start) as u32;
-        self.unsent[start - 4..start].copy_from_slice(&length.to_be_bytes());
+        wire::encode(message, version, &mut self.unsent);
+        match (self.unsent.len() - start) as u32 {
+            0 => self.unsent.truncate(start - 4),
+            length => self.unsent[start - 4..start].copy_from_slice(&length.to_be_bytes()),
+        }
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {
@@ -122,7 +126,9 @@ impl Channel {
             let Some(message) = self.partial.get(4..4 + length) else {
                 break;
             };
-            received.messages.push(decode(message).ok_or(Malformed)?);
+            received
+                .messages
+                .push(wire::decode(message).ok_or(Malformed)?);
             received.bytes += length;
             self.partial.advance(4 + length);
         }
@@ -162,8 +168,9 @@ mod tests {
         fn push(&mut self, number: u32) {
             // Some messages take several frames.
             let result = vec![0; number as usize % 3 * FRAME_BYTES];
-            let report = Report::Ended(JobId(0), number, Outcome::Done(result.into()));
-            self.channel.push(&JobMessage::Report(report));
+            let report = Report::ended(JobId(0), number, Outcome::Done(result.into()));
+            self.channel
+                .push(JobMessage::Report(report), wire::ADDITIONS_VERSION);
         }
 
         fn repeat_all(&mut self) {
@@ -186,7 +193,7 @@ mod tests {
             for message in received.messages {
                 let expected = self.received;
                 assert!(
-                    matches!(message, JobMessage::Report(Report::Ended(_, number, _)) if number == expected)
+                    matches!(message, JobMessage::Report(Report::Ended(_, number, ..)) if number == expected)
                 );
                 self.received += 1;
             }

@@ -226,7 +226,7 @@ fn refuse(input: Input, failure: &JobError, output: &mut Output) {
             let answers = messages.into_iter().filter_map(|message| match message {
                 JobMessage::Query(number, _) => Some(JobMessage::Answer(number, Answer::Failing)),
                 JobMessage::Replication(Replication::Seek(id)) => {
-                    Some(Replication::Sought(id, None).into())
+                    Some(Replication::Sought(id, None, Default::default()).into())
                 }
                 _ => None,
             });

@@ -192,12 +192,18 @@ pub struct JobInfo {
     pub serial: Option<String>,
     /// If it waits for its turn, the job with the same serial key that is running or goes next.
     pub waits_for: Option<JobId>,
-    /// The last progress report of the running attempt.
+    /// The job that has submitted it.
+    pub parent: Option<JobId>,
+    /// The last progress report of the running attempt, or of the one that has [postponed](crate::jobs::Job::retry_after) the job.
     pub progress: Option<String>,
     /// The error of the last attempt that failed.
     pub error: Option<String>,
+    /// The [traceback](crate::jobs::Job::with_traceback) of that error. Lists leave it out, and [users](crate::access::User) never see it.
+    pub traceback: Option<String>,
     /// Its headers and payload. Lists leave them out, and a job that is done no longer has them.
     pub message: Option<Message>,
+    /// The beginning of its payload, if it is done. In a list, each job has it if that was [asked for](JobSearch::with_payloads).
+    pub payload_start: Option<PayloadStart>,
     /// Its result, if it is done. Lists leave it out.
     pub result: Option<Bytes>,
 }
@@ -211,6 +217,16 @@ impl JobInfo {
             next_ms.map(Duration::from_millis)
         })
     }
+}
+
+/// The beginning of a job's payload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PayloadStart {
+    /// Up to 4 KiB.
+    pub bytes: Bytes,
+    /// The size of the whole payload.
+    pub total_bytes: u64,
 }
 
 /// The outcomes of a schedule's past runs.
@@ -265,6 +281,29 @@ impl Default for JobFilter {
             state: None,
             after: None,
             limit: 100,
+        }
+    }
+}
+
+/// All options of [`Jobs::search`](crate::jobs::Jobs::search).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobSearch {
+    /// The topics, the state and the page.
+    pub filter: JobFilter,
+    /// Only jobs with this serial key. Default all.
+    pub serial: Option<String>,
+    /// Only the jobs that this job has submitted. Default all.
+    pub parent: Option<JobId>,
+    /// Whether each job comes with the [beginning of its payload](JobInfo::payload_start). Default false.
+    pub with_payloads: bool,
+}
+
+impl From<JobFilter> for JobSearch {
+    fn from(filter: JobFilter) -> Self {
+        Self {
+            filter,
+            ..Self::default()
         }
     }
 }

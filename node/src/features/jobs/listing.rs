@@ -7,8 +7,8 @@ use tidings_identity::NodeId;
 
 use super::error::JobError;
 use super::id::JobId;
-use super::info::{JobFilter, JobInfo, JobPage};
-use super::protocol::{Answer, Found, Listing, PAGE_MAX, Query};
+use super::info::{JobInfo, JobPage, JobSearch};
+use super::protocol::{Answer, Found, Listing, PAGE_MAX, Query, Selection};
 use super::queries::{Sight, visible};
 use super::router::Router;
 use super::store::keys::end_of_listed_topic;
@@ -27,8 +27,14 @@ impl Router {
     pub(crate) async fn list(
         &self,
         sight: &impl Sight,
-        filter: JobFilter,
+        search: JobSearch,
     ) -> Result<JobPage, JobError> {
+        let JobSearch {
+            filter,
+            serial,
+            parent,
+            with_payloads,
+        } = search;
         let after = filter.after.as_deref().map_or(Some(Vec::new()), from_hex);
         let limit = filter.limit.clamp(1, PAGE_MAX);
         let mut listing = Listing {
@@ -39,6 +45,11 @@ impl Router {
                 "`after` must be the `next` of an earlier page",
             ))?,
             limit,
+            selection: Selection {
+                serial,
+                parent,
+                with_payloads,
+            },
         };
         let mut page = JobPage {
             jobs: Vec::new(),
@@ -49,7 +60,10 @@ impl Router {
             let range = self.read_range(&listing, &mut page.unanswered).await;
             for (key, found) in range.by_key {
                 let id = found.record.id;
-                if let Ok(job) = visible(sight, found, id) {
+                // A node of release 0.5 ignores the selection.
+                if listing.selection.includes(&found.record)
+                    && let Ok(job) = visible(sight, found, id)
+                {
                     page.jobs.push(JobInfo {
                         message: None,
                         ..job

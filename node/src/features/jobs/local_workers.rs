@@ -41,8 +41,11 @@ pub(super) use self::slots::WorkerSignal;
 use super::error::JobError;
 use super::id::JobId;
 use super::info::StopReason;
-use super::protocol::{Offer, Order, Outcome, Report, WORKERS_MAX, WorkerNumber, WorkerProfile};
-use super::record::{Spec, Task, shorten};
+use super::notes::shorten_traceback;
+use super::protocol::{
+    Offer, Order, Outcome, Remarks, Report, WORKERS_MAX, WorkerNumber, WorkerProfile,
+};
+use super::record::{Record, Task, shorten};
 use crate::core::access::grant::Grant;
 use crate::core::message::Message;
 use crate::features::resume_key::Mark;
@@ -75,6 +78,7 @@ pub(super) struct Taken {
     pub(super) ticket: Ticket,
     pub(super) id: JobId,
     pub(super) attempt: u32,
+    pub(super) is_redelivered: bool,
     pub(super) message: Message,
     pub(super) stop: Arc<SetOnce<StopReason>>,
     pub(super) is_serial: bool,
@@ -83,10 +87,8 @@ pub(super) struct Taken {
 
 /// An attempt that an agent may continue on this node, according to the record of this holder.
 pub(super) struct Resumed<'a> {
-    pub(super) id: JobId,
-    pub(super) attempt: u32,
+    pub(super) record: &'a Record,
     pub(super) holder: NodeId,
-    pub(super) spec: &'a Spec,
     pub(super) task: Task,
     pub(super) session: u64,
     /// The worker with the reserved slot.
@@ -151,7 +153,7 @@ impl LocalWorkers {
             true => _ = self.churn.unannounced.insert(self.last_number),
             false => self
                 .reports
-                .push((None, Report::joined(self.last_number, &profile))),
+                .push((None, Report::Joined(self.last_number, profile.clone()))),
         }
         let mut worker = Worker::new(profile, session, grant, charge);
         worker.is_paused = self.is_draining;
@@ -163,8 +165,10 @@ impl LocalWorkers {
     /// Announces the workers that have had to wait for a tick.
     pub(super) fn announce_waiting(&mut self) {
         for number in self.churn.tick() {
-            self.reports
-                .push((None, Report::joined(number, &self.workers[&number].profile)));
+            self.reports.push((
+                None,
+                Report::Joined(number, self.workers[&number].profile.clone()),
+            ));
         }
     }
 
@@ -216,6 +220,12 @@ impl LocalWorkers {
             attempt.is_serial && !attempt.is_resumable()
         }) {
             self.begin_release(ticket, now);
+        }
+    }
+
+    pub(super) fn set_traceback(&mut self, ticket: Ticket, traceback: &str) {
+        if let Some(attempt) = self.attempts.get_mut(&ticket) {
+            attempt.traceback = Some(shorten_traceback(traceback));
         }
     }
 
@@ -272,11 +282,13 @@ impl LocalWorkers {
         resumed: Resumed<'_>,
         now: Instant,
     ) -> Result<Taken, StopReason> {
-        let Resumed {
+        let Record {
             id,
-            attempt: number,
+            ref spec,
+            ref status,
             ..
-        } = resumed;
+        } = *resumed.record;
+        let number = status.attempt;
         if self.outcomes.of(id, number).is_some() {
             return Err(StopReason::Superseded);
         }
@@ -291,22 +303,17 @@ impl LocalWorkers {
             self.end_stop(ticket, now);
         }
         let mut attempt = Attempt {
+            generation: resumed.record.generation(),
             worker: resumed.worker,
             is_taken: true,
             mark: Some(resumed.mark),
             is_resumed: true,
             announce_at: Some(now),
-            ..Attempt::new(
-                id,
-                resumed.spec,
-                resumed.session,
-                (resumed.holder, number),
-                now,
-            )
+            ..Attempt::new(id, spec, resumed.session, (resumed.holder, number), now)
         };
         self.reports.extend(attempt.announce(now));
         let ticket = self.insert(attempt);
-        Ok(self.hand_out(ticket, resumed.task.message(resumed.spec)))
+        Ok(self.hand_out(ticket, resumed.task.message(spec)))
     }
 
     fn insert(&mut self, attempt: Attempt) -> Ticket {
@@ -323,6 +330,7 @@ impl LocalWorkers {
             ticket,
             id: attempt.id,
             attempt: attempt.number(),
+            is_redelivered: attempt.is_redelivered,
             message,
             stop: Arc::clone(&attempt.stop),
             is_serial: attempt.is_serial,
@@ -410,15 +418,20 @@ impl LocalWorkers {
         let attempt = self.attempts.remove(&ticket).ok_or(StopReason::Ended)?;
         let stopped = attempt.stop.get().copied();
         if stopped.is_none() {
+            let remarks = attempt.remarks(&outcome);
             if attempt.is_resumed {
                 self.outcomes
                     .note_end_of_resumed(attempt.id, attempt.number(), now);
             }
             if let Some(mark) = attempt.mark.filter(|_| attempt.announce_at.is_some()) {
-                self.outcomes
-                    .announce(attempt.id, (attempt.number(), mark), outcome.clone(), now);
+                self.outcomes.announce(
+                    attempt.id,
+                    (attempt.number(), mark),
+                    (outcome.clone(), remarks.clone()),
+                    now,
+                );
             }
-            self.report(attempt.id, attempt.schedulers, outcome, now);
+            self.report(attempt.id, attempt.schedulers, (outcome, remarks), now);
         }
         if let Some(worker) = attempt.worker {
             self.free_slot(worker, ticket);
@@ -457,7 +470,8 @@ impl LocalWorkers {
             && let Some((_, outcome)) = attempt.stopping.take()
         {
             let (id, schedulers) = (attempt.id, std::mem::take(&mut attempt.schedulers));
-            self.report(id, schedulers, outcome, now);
+            let remarks = attempt.remarks(&outcome);
+            self.report(id, schedulers, (outcome, remarks), now);
         }
     }
 
@@ -465,7 +479,7 @@ impl LocalWorkers {
         &mut self,
         id: JobId,
         schedulers: Vec<(NodeId, u32)>,
-        outcome: Outcome,
+        (outcome, remarks): (Outcome, Remarks),
         now: Instant,
     ) {
         let outcome = match outcome {
@@ -476,10 +490,14 @@ impl LocalWorkers {
         self.by_job.remove(&id);
         self.outputs.end(id, &outcome);
         for (node, number) in &schedulers {
-            self.send(node, Report::Ended(id, *number, outcome.clone()));
+            self.send(
+                node,
+                Report::Ended(id, *number, outcome.clone(), remarks.clone()),
+            );
         }
         if outcome.is_retained() {
-            self.outcomes.retain(id, schedulers, outcome, now);
+            self.outcomes
+                .retain(id, schedulers, (outcome, remarks), now);
         }
     }
 
@@ -518,7 +536,7 @@ impl LocalWorkers {
         for (number, worker) in &self.workers {
             if !self.churn.unannounced.contains(number) {
                 self.reports
-                    .push(to_node(Report::joined(*number, &worker.profile)));
+                    .push(to_node(Report::Joined(*number, worker.profile.clone())));
             }
         }
     }
@@ -526,6 +544,10 @@ impl LocalWorkers {
     pub(super) fn disconnect(&mut self, node: &NodeId) {
         self.without_marks.remove(node);
         self.outputs.disconnect(node);
+        // That scheduler may give a job to another worker before this node's worker has taken it.
+        for attempt in self.attempts.values_mut() {
+            attempt.is_redelivered |= attempt.schedulers.iter().any(|(other, _)| other == node);
+        }
         for worker in self.workers.values_mut() {
             worker.line.retain(|other| other != node);
             worker.invited.retain(|other| other != node);
@@ -561,10 +583,10 @@ impl LocalWorkers {
             Order::Claim(id, number) => {
                 if self.adopt(from, id, number) {
                     let mark = self.attempts[&self.by_job[&id]].mark;
-                    self.send(from, Report::running(id, number, None, mark));
+                    self.send(from, Report::Running(id, number, None, mark));
                 } else {
-                    let outcome = self.outcomes.answer_claim(from, id, number, now);
-                    self.send(from, Report::Ended(id, number, outcome));
+                    let report = self.outcomes.answer_claim(from, id, number, now);
+                    self.send(from, report);
                 }
             }
             Order::Moved(id, number, mark) => {
@@ -604,18 +626,18 @@ impl LocalWorkers {
         if self.adopt(from, id, number) {
             return;
         }
-        if let Some(done) = self.outcomes.result(id) {
-            return self.send(from, Report::Ended(id, number, done));
+        if let Some(done) = self.outcomes.result(id, number) {
+            return self.send(from, done);
         }
         if self.outcomes.take_denial(from, id, number) {
-            return self.send(from, Report::Ended(id, number, Outcome::Declined));
+            return self.send(from, Report::ended(id, number, Outcome::Declined));
         }
         let worker = self.workers.get_mut(&offer.worker);
         let Some(worker) = worker.filter(|worker| worker.has_slot(is_reserved)) else {
-            return self.send(from, Report::Ended(id, number, Outcome::Declined));
+            return self.send(from, Report::ended(id, number, Outcome::Declined));
         };
         if !worker.may_receive(&offer.spec) {
-            return self.send(from, Report::Ended(id, number, Outcome::Forbidden));
+            return self.send(from, Report::ended(id, number, Outcome::Forbidden));
         }
         worker.accept(
             self.last_number + 1,
@@ -623,6 +645,8 @@ impl LocalWorkers {
             is_alone,
         );
         let attempt = Attempt {
+            generation: offer.generation,
+            is_redelivered: !offer.is_first,
             worker: Some(offer.worker),
             is_withheld: is_alone,
             mark: worker

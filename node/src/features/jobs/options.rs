@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use tidings_bounds::{Count, Time};
 
 use super::config::DAY_MS;
+use super::id::JobId;
 use super::schedule::Schedule;
 
 /// How a job is stored and retried.
@@ -66,6 +67,9 @@ pub struct SubmitOptions {
     /// another was submitted runs first. A job keeps its place through its delay and its retries. The key
     /// has 1 to 1,024 bytes. Default none.
     pub serial: Option<String>,
+    /// The job whose worker submits this one. It only lets people [find](crate::jobs::JobSearch::parent) a job's
+    /// children. A schedule ignores it. Default none.
+    pub parent: Option<JobId>,
 }
 
 /// The time from which a job may run, at most ten years ahead.

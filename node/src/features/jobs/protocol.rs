@@ -1,5 +1,6 @@
 //! The messages about jobs that nodes send each other, and that the parts of one node send each
 //! other. `docs/reference/protocol.md` describes their encoding. Add new variants only at the end.
+//! A field with `#[serde(skip)]` is an [addition](super::wire).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +63,12 @@ pub(crate) struct Offer {
     pub(super) attempt: u32,
     pub(super) spec: Arc<Spec>,
     pub(super) task: Task,
+    /// See [`Record::generation`].
+    #[serde(skip)]
+    pub(super) generation: Option<u64>,
+    /// Whether the scheduler is certain that no worker has had the job.
+    #[serde(skip)]
+    pub(super) is_first: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -70,18 +77,24 @@ pub(crate) enum Report {
     Left(WorkerNumber),
     /// A slot of this worker is reserved for the scheduler, which must offer a job or pass.
     Invite(WorkerNumber),
-    /// This attempt is running. It may come with the worker's report.
-    Running(JobId, u32, Option<String>),
+    /// This attempt is running. It may come with the worker's report, and has a mark if its agent can resume it.
+    Running(JobId, u32, Option<String>, #[serde(skip)] Option<Mark>),
     /// This attempt has ended.
-    Ended(JobId, u32, Outcome),
-    /// Like `Joined`, for a worker whose agent can resume its attempts.
-    JoinedWithMark(WorkerNumber, WorkerProfile, Mark),
+    Ended(JobId, u32, Outcome, #[serde(skip)] Remarks),
     /// The agent with this mark has resumed this attempt here. It is repeated until the job's owner claims the attempt.
     Resumed(JobId, u32, Mark),
     /// Like `Resumed`, for an attempt that has ended here before its owner has claimed it.
     ResumedAndEnded(JobId, u32, Mark),
-    /// Like `Running`, for an attempt that its agent can resume. An owner that has given it up lacks the mark.
-    RunningWithMark(JobId, u32, Option<String>, Mark),
+}
+
+/// The details of an attempt's end.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Remarks {
+    /// The [generation](Record::generation) of the job that the worker has had.
+    pub(super) generation: Option<u64>,
+    /// The last progress report before a postponement.
+    pub(super) progress: Option<Arc<str>>,
+    pub(super) traceback: Option<Arc<str>>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -90,7 +103,7 @@ pub(crate) struct WorkerProfile {
     pub(crate) pattern: Pattern,
     pub(crate) slots: usize,
     pub(crate) agent: Option<AgentName>,
-    /// Travels in [`Report::JoinedWithMark`].
+    /// Set if its agent can resume its attempts.
     #[serde(skip)]
     pub(crate) mark: Option<Mark>,
 }
@@ -136,7 +149,7 @@ pub(crate) enum Replication {
     Copied(JobId, Copied, Commit),
     /// Asks whether a job with this key exists.
     Seek(JobId),
-    Sought(JobId, Option<JobReceipt>),
+    Sought(JobId, Option<JobReceipt>, #[serde(skip)] Generations),
     /// The copy of a new job, which its owner stores only with its next commit.
     EarlyCopy(Box<JobCopy>),
     /// The sender hands its jobs over, so nobody should rely on its copies.
@@ -159,6 +172,15 @@ pub(crate) enum Replication {
     HeadsOfAbsent(NodeId, Vec<(LineId, Head)>),
     /// The sender has a channel to this incarnation, which the receiver may not have met.
     HasPeer(NodeId, Incarnation),
+}
+
+/// The jobs with one key that a store knows of.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Generations {
+    /// The order of the job that it has.
+    pub(super) stored: Option<u64>,
+    /// The latest job of which it has a tombstone.
+    pub(super) forgotten: Option<Tombstone>,
 }
 
 /// A summary of the unfinished jobs that one store has with one serial key. A job is named by its order and id.
@@ -225,6 +247,9 @@ pub(crate) struct NewJob {
     pub(super) spec: Arc<Spec>,
     pub(super) task: Task,
     pub(super) due: Option<Due>,
+    /// Only schedules are sent to other nodes in this form, and they have no parent.
+    #[serde(skip)]
+    pub(super) parent: Option<JobId>,
 }
 
 /// Asks for the stream of a job's latest attempt.
@@ -246,6 +271,16 @@ pub(crate) struct Listing {
     /// A key of the store's index.
     pub(super) after: Vec<u8>,
     pub(super) limit: usize,
+    #[serde(skip)]
+    pub(super) selection: Selection,
+}
+
+/// The further options of a [`Listing`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Selection {
+    pub(super) serial: Option<String>,
+    pub(super) parent: Option<JobId>,
+    pub(super) with_payloads: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -283,35 +318,19 @@ pub(crate) struct TopicRow {
 }
 
 impl Report {
-    pub(super) fn joined(number: WorkerNumber, profile: &WorkerProfile) -> Self {
-        match profile.mark {
-            Some(mark) => Self::JoinedWithMark(number, profile.clone(), mark),
-            None => Self::Joined(number, profile.clone()),
-        }
+    pub(super) fn ended(id: JobId, number: u32, outcome: Outcome) -> Self {
+        Self::Ended(id, number, outcome, Remarks::default())
     }
+}
 
-    pub(super) fn running(
-        id: JobId,
-        number: u32,
-        progress: Option<String>,
-        mark: Option<Mark>,
-    ) -> Self {
-        match mark {
-            Some(mark) => Self::RunningWithMark(id, number, progress, mark),
-            None => Self::Running(id, number, progress),
-        }
-    }
-
-    /// Returns the report as a peer understands it whose version is below [`RESUME_VERSION`].
-    pub(super) fn without_marks(self) -> Option<Self> {
-        match self {
-            Self::JoinedWithMark(number, profile, _) => Some(Self::Joined(number, profile)),
-            Self::RunningWithMark(id, number, progress, _) => {
-                Some(Self::Running(id, number, progress))
-            }
-            Self::Resumed(..) | Self::ResumedAndEnded(..) => None,
-            report => Some(report),
-        }
+impl Selection {
+    pub(super) fn includes(&self, record: &Record) -> bool {
+        self.serial
+            .as_deref()
+            .is_none_or(|key| record.spec.serial() == Some(key))
+            && self
+                .parent
+                .is_none_or(|parent| record.notes.parent == Some(parent))
     }
 }
 
@@ -335,8 +354,6 @@ impl From<Replication> for JobMessage {
     }
 }
 
-/// The first version of the protocol in which attempts can be resumed.
-pub(super) const RESUME_VERSION: u16 = 13;
 /// How long a query waits for a change. It is shorter than the time for which an asker waits for any answer.
 pub(super) const QUERY_WAIT: Duration = Duration::from_secs(5);
 /// The most jobs or topics in one answer.

@@ -25,6 +25,9 @@ pub(crate) trait Sight: Sync {
     fn sees(&self, topic: &Topic, sender: Option<&Sender>) -> bool;
     /// Whether it may see how many jobs a topic has.
     fn counts(&self, topic: &Topic) -> bool;
+    /// Whether it may see the places in a worker's code.
+    fn sees_tracebacks(&self) -> bool;
+
     /// Whether it may apply an action to a job that it sees.
     fn may(&self, action: JobAction, job: &JobInfo) -> bool;
 }
@@ -202,7 +205,8 @@ impl Router {
 
 pub(super) fn visible(sight: &impl Sight, found: Found, id: JobId) -> Result<JobInfo, JobError> {
     let is_in_scope = found.record.spec.scope == *sight.scope();
-    let job = found.record.info(found.content, found.progress);
+    let mut job = found.record.info(found.content, found.progress);
+    job.traceback.take_if(|_| !sight.sees_tracebacks());
     let is_visible = is_in_scope && sight.sees(&job.topic, job.sender.as_ref());
     is_visible.then_some(job).ok_or(JobError::Unknown(id))
 }

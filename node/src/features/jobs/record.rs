@@ -13,6 +13,7 @@ use tidings_membership::{Scope, Topic};
 
 use super::id::{JobId, fingerprint};
 use super::info::{JobInfo, JobState, ScheduleHistory};
+use super::notes::Notes;
 use super::options::JobOptions;
 use super::placement::goals::Placement;
 use super::schedule::{START_HEADER, Schedule, TIMES_HEADER};
@@ -30,6 +31,8 @@ pub(crate) struct Record {
     pub(super) id: JobId,
     pub(super) spec: Arc<Spec>,
     pub(super) status: Status,
+    #[serde(skip)]
+    pub(super) notes: Notes,
 }
 
 /// The part of a record that changes only when a schedule is replaced.
@@ -116,8 +119,8 @@ pub(super) struct Seal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tombstone {
     pub(super) id: JobId,
-    order: u64,
-    round: u32,
+    pub(super) order: u64,
+    pub(super) round: u32,
     /// Whether a user has deleted the job.
     pub(super) is_deletion: bool,
 }
@@ -142,11 +145,6 @@ impl Tombstone {
     /// Whether a record with this id is neither a retry nor a later job with the same key.
     pub(super) fn covers(&self, record: &Record) -> bool {
         record.status.order == self.order && record.status.round <= self.round
-    }
-
-    /// Whether a record with this id is a later job with the same key.
-    pub(super) fn precedes(&self, record: &Record) -> bool {
-        self.order < record.status.order
     }
 }
 
@@ -264,6 +262,21 @@ impl Spec {
 }
 
 impl Record {
+    pub(super) fn new(id: JobId, spec: Arc<Spec>, status: Status) -> Self {
+        Self {
+            id,
+            spec,
+            status,
+            notes: Notes::default(),
+        }
+    }
+
+    /// Tells the jobs with one key apart, which all have the same id. A later job has a greater generation.
+    /// Schedules have none, because the declarations of one name merge.
+    pub(super) fn generation(&self) -> Option<u64> {
+        (!self.id.is_schedule()).then_some(self.status.order)
+    }
+
     pub(super) fn placement(&self) -> Placement {
         Placement::of(&self.status, self.spec.copies)
     }
@@ -323,6 +336,7 @@ impl Record {
     /// Whether the parts that a peer could inflate are within their bounds.
     pub(super) fn is_bounded(&self) -> bool {
         self.spec.is_bounded()
+            && self.notes.is_bounded()
             && self.status.holders.len() <= HOLDERS_MAX
             && self
                 .status
@@ -334,7 +348,12 @@ impl Record {
     pub(super) fn info(self, content: Option<Content>, progress: Option<String>) -> JobInfo {
         let run_of = self.run_of();
         let history = self.id.is_schedule().then(|| self.history());
-        let Self { id, spec, status } = self;
+        let Self {
+            id,
+            spec,
+            status,
+            notes,
+        } = self;
         let (message, result) = match content {
             Some(Content::Task(task)) => (Some(task.message(&spec)), None),
             Some(Content::Result(result)) => (None, Some(result)),
@@ -372,7 +391,13 @@ impl Record {
                 .as_ref()
                 .filter(|_| is_waiting)
                 .and_then(|text| text.strip_prefix(WAITS_FOR)?.parse().ok()),
-            progress: progress.filter(|_| !is_waiting),
+            progress: match is_waiting {
+                true => notes.progress.as_deref().map(Into::into),
+                false => progress,
+            },
+            parent: notes.parent,
+            traceback: notes.traceback.as_deref().map(Into::into),
+            payload_start: notes.payload.map(Into::into),
             error: status.error,
             message,
             result,

@@ -72,10 +72,8 @@ impl Resumption {
             }));
         };
         let resumed = Resumed {
-            id: self.id,
-            attempt: self.attempt,
+            record: &record,
             holder,
-            spec: &record.spec,
             task,
             session: self.session.number(),
             worker: self.worker,

@@ -20,13 +20,14 @@ use tracing::warn;
 
 use self::end::End;
 use super::channel::UNSENT_BYTES_MAX;
-use super::info::StopReason;
+
 use super::local_workers::LocalWorkers;
-use super::protocol::{Answer, JobMessage, Order, Query, RESUME_VERSION};
+use super::protocol::{Answer, JobMessage, Order, Query};
 use super::scheduler::{Input, Output};
 use super::seal::Sealer;
 use super::sides::YieldingNodes;
 use super::stats::JobStats;
+use super::wire::ADDITIONS_VERSION;
 use crate::core::broker::Broker;
 use crate::core::registry::SessionId;
 
@@ -352,7 +353,7 @@ impl State {
         if end
             .peer
             .as_ref()
-            .is_some_and(|peer| peer.0.version() < RESUME_VERSION)
+            .is_some_and(|peer| peer.0.version() < ADDITIONS_VERSION)
         {
             self.workers.without_marks.insert(node.clone());
         }
@@ -381,12 +382,8 @@ impl State {
             for (to, report) in std::mem::take(&mut self.workers.reports) {
                 let all = self.ends.keys().filter(|_| to.is_none());
                 for node in to.iter().chain(all) {
-                    let report = match self.workers.without_marks.contains(node) {
-                        true => report.clone().without_marks(),
-                        false => Some(report.clone()),
-                    };
                     let messages = by_node.entry(node.clone()).or_default();
-                    messages.extend(report.map(JobMessage::Report));
+                    messages.push(JobMessage::Report(report.clone()));
                 }
             }
             for (node, messages) in by_node {
@@ -399,16 +396,11 @@ impl State {
         let Some(end) = self.ends.get_mut(node).filter(|end| end.start.is_some()) else {
             return;
         };
-        if end.peer.is_none() {
+        let Some(version) = end.peer.as_ref().map(|peer| peer.0.version()) else {
             return self.deliver(node, messages, 0);
-        }
-        for mut message in messages {
-            if let JobMessage::Order(Order::Moved(id, ..)) = message
-                && self.workers.without_marks.contains(node)
-            {
-                message = Order::Stop(id, StopReason::Superseded).into();
-            }
-            end.channel.push(&message);
+        };
+        for message in messages {
+            end.channel.push(message, version);
             if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
                 warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");
                 return self.restart(node);

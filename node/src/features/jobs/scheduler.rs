@@ -28,6 +28,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 mod twins;
+mod untried;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -65,6 +66,7 @@ pub(super) struct Scheduler {
     config: JobsConfig,
     clock: JobClock,
     peers: Peers,
+    charges: Charges,
     pub(super) limits: Limits,
     parts: Parts,
     is_loaded: bool,
@@ -82,7 +84,6 @@ struct Parts {
     hand_over: Option<HandOver>,
     retention: Retention,
     answers: Answers,
-    charges: Charges,
 }
 
 impl Scheduler {
@@ -92,6 +93,7 @@ impl Scheduler {
             config,
             clock: JobClock::default(),
             peers: Peers::new(store.summary.node.clone(), hold, now),
+            charges: Charges::default(),
             limits: Limits::default(),
             parts: Parts {
                 intake: Intake::default(),
@@ -104,7 +106,6 @@ impl Scheduler {
                 hand_over: None,
                 retention: Retention::new(now),
                 answers: Answers::default(),
-                charges: Charges::default(),
             },
             is_loaded: false,
         }
@@ -136,10 +137,12 @@ impl Scheduler {
             time: self.clock.read(moment.now, moment.unix),
             config: &self.config,
             peers: &mut self.peers,
+            charges: &mut self.charges,
             sealer,
             stats,
             effects,
             changes: VecDeque::new(),
+            created: Vec::new(),
             debts: Vec::new(),
             twin_sources: Vec::new(),
             orphans: Vec::new(),
@@ -166,7 +169,9 @@ impl Parts {
     fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         self.replicator.catch_up(ledger);
         holders::load(ledger);
-        self.charges.load(ledger);
+        ledger
+            .charges
+            .load(&ledger.moment.accounts, ledger.tables.loads()?);
         self.twins.load(ledger)?;
         self.retention.load(ledger)?;
         self.dispatch.load(ledger)?;
@@ -209,11 +214,11 @@ impl Parts {
                     self.spread(ledger)?;
                 }
             }
-            Input::Submit(submission) => self.intake.add(ledger, *submission)?,
+            Input::Submit(submission) => self.intake.add(ledger, *submission),
             Input::Resumed(pause) => {
                 self.intake.resume(ledger, pause);
                 self.retention.resume();
-                self.dispatch.serial.resume();
+                self.dispatch.resume_after(ledger, pause);
                 // Others may have taken over this node's jobs.
                 if pause > ledger.peers.hold {
                     self.replicator.resume(ledger);
@@ -285,12 +290,10 @@ impl Parts {
         let mut admitted = BTreeSet::new();
         for session in self.intake.sessions() {
             while self.intake.is_ready(session, ledger) {
-                admitted.extend(self.intake.admit(
-                    ledger,
-                    (limits, &mut self.charges),
-                    &mut self.dispatch,
-                    session,
-                )?);
+                admitted.extend(
+                    self.intake
+                        .admit(ledger, limits, &mut self.dispatch, session)?,
+                );
                 self.spread(ledger)?;
             }
         }
@@ -342,7 +345,7 @@ impl Parts {
     fn spread(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         while let Some(change) = &ledger.changes.pop_front() {
             self.dispatch.follow(ledger, change)?;
-            self.charges.follow(&ledger.moment.accounts, change);
+
             self.repair.follow(change);
             self.twins.follow(ledger, change);
             self.answers.follow(ledger, &self.dispatch, change)?;
@@ -353,6 +356,9 @@ impl Parts {
                 self.delays.follow(ledger, row);
             }
             runs::follow(ledger, change)?;
+        }
+        for (id, origin) in ledger.created.drain(..) {
+            self.dispatch.untried.add(id, origin);
         }
         if !ledger.orphans.is_empty() {
             self.replicator.look_for_heirs(ledger.moment.now);

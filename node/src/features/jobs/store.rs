@@ -9,6 +9,7 @@ pub(crate) mod disk;
 pub(super) mod error;
 mod journal;
 pub(super) mod keys;
+pub(super) mod loads;
 mod migration;
 mod recent;
 pub(crate) mod repair;
@@ -107,7 +108,13 @@ impl Store {
         if summary.node != *node {
             summary.become_another(node);
         }
+        let last_opening = summary.commit(false).opening;
         summary.record_opening();
+        let opening = summary.commit(false).opening;
+        let own_opening = transaction
+            .open_table(OWN_OPENING)?
+            .insert((), opening)?
+            .map(|stored| stored.value());
         let mut store = Self {
             transaction: Some(transaction),
             database,
@@ -119,10 +126,15 @@ impl Store {
             recent: Recent::default(),
             is_on_disk,
         };
-        store.tables()?.load_journal()?;
+        let mut tables = store.tables()?;
+        tables.load_journal()?;
         if format < FORMAT {
-            migration::reindex(&mut store.tables()?)?;
+            migration::reindex(&mut tables)?;
         }
+        if own_opening != Some(last_opening) {
+            migration::rebuild_additions(&mut tables)?;
+        }
+        drop(tables);
         store.commit()?;
         Ok(store)
     }
@@ -260,6 +272,8 @@ pub(crate) const RESERVE_FILE: &str = "jobs.reserve";
 const SETTLED_AT_ONCE: usize = 64;
 /// One row: the format, followed by the [`Summary`].
 const SUMMARY: TableDefinition<'_, (), &[u8]> = TableDefinition::new("summary");
+/// One row: the last opening by this release. If the summary names another one, an earlier release has had the store since.
+const OWN_OPENING: TableDefinition<'_, (), u32> = TableDefinition::new("opening");
 const FORMAT: u8 = 2;
 /// The format while the store has serial jobs. Releases that cannot read their rows refuse this number.
 const SERIAL_FORMAT: u8 = 3;

@@ -112,6 +112,7 @@ impl Router {
                 seal: None,
             },
             due: options.due,
+            parent: options.parent.filter(|_| options.schedule.is_none()),
         };
         let replacement = options.schedule.as_ref().map(|_| Box::new(job.clone()));
         let (reply, receipt) = oneshot::channel();

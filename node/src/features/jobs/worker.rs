@@ -75,6 +75,7 @@ pub struct Job {
     ticket: Option<Ticket>,
     id: JobId,
     attempt: u32,
+    is_redelivered: bool,
     message: Message,
     stop: Arc<SetOnce<StopReason>>,
     stop_timeout: Option<Duration>,
@@ -176,6 +177,7 @@ impl Job {
             ticket: Some(taken.ticket),
             id: taken.id,
             attempt: taken.attempt,
+            is_redelivered: taken.is_redelivered,
             message: session.trace_delivery(taken.message),
             stop: taken.stop,
             stop_timeout: taken.is_serial.then_some(STOP_TIMEOUT),
@@ -189,9 +191,15 @@ impl Job {
         self.id
     }
 
-    /// The number of this delivery, from 1. With a greater one, a worker may have begun the job before.
+    /// The number of this delivery, from 1. After a fault, two deliveries can have the same number.
     pub fn attempt(&self) -> u32 {
         self.attempt
+    }
+
+    /// Whether a worker may have begun the job before, or even finished it. If so, check for its effects before
+    /// you repeat them.
+    pub fn is_redelivered(&self) -> bool {
+        self.is_redelivered
     }
 
     /// Whether the agent can [resume](crate::Session::resume_job) this attempt after it was [stopped](Self::stopped)
@@ -298,6 +306,17 @@ impl Job {
         self.answer(Outcome::Done(result))
     }
 
+    /// Adds the places in the code to the error with which the worker is about to [fail](Self::fail) or
+    /// [reject](Self::reject) the job. The first 8 KiB stay with the job.
+    #[must_use]
+    pub fn with_traceback(self, traceback: &str) -> Self {
+        if let Some(ticket) = self.ticket {
+            self.router
+                .workers(|workers, _| workers.set_traceback(ticket, traceback));
+        }
+        self
+    }
+
     /// Fails this attempt. The job is retried after its backoff, unless it has used up its attempts.
     /// The first 2 KiB of the error stay with it.
     ///
@@ -325,7 +344,7 @@ impl Job {
     }
 
     /// Gives the job back until this time has passed, for example because of a rate limit. This is not
-    /// a failure. More than 30 days count as 30.
+    /// a failure. More than 30 days count as 30. The job keeps its last [progress](Self::progress) report meanwhile.
     ///
     /// # Errors
     /// When the attempt has been [stopped](Self::stopped).

@@ -127,7 +127,10 @@ class Job(TypedDict):
     id: str
     last_error: NotRequired[str]
     owner: str
+    parent: NotRequired[str]
     payload: NotRequired[JobBytes]
+    payload_bytes: NotRequired[int]
+    payload_start: NotRequired[JobBytes]
     progress: NotRequired[str]
     result: NotRequired[JobBytes]
     run_of: NotRequired[str]
@@ -138,6 +141,7 @@ class Job(TypedDict):
     state: JobState
     submitted_ms: int
     topic: str
+    traceback: NotRequired[str]
     waits_for: NotRequired[str]
     worker: NotRequired[str]
     worker_node: NotRequired[str]

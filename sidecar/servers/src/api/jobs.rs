@@ -77,7 +77,7 @@ pub struct JobAnswer {
     /// When it expires, if it is waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
-    /// The last progress report of the running attempt.
+    /// The last progress report of the running attempt, or of the one that has postponed the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
     /// The error of the last attempt that failed. An answer with `error` is a refusal instead.
@@ -123,6 +123,18 @@ pub struct JobDetails {
     /// If it waits for its turn, the job with the same serial key that is running or goes next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<JobId>,
+    /// The job that has submitted it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<JobId>,
+    /// Where in the worker's code the last error happened. Lists leave it out, and token users never see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traceback: Option<String>,
+    /// The first 4 KiB of its payload, if it is done. In a list, each job has them if `payloads` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload_start: Option<JobBytes>,
+    /// The size of the whole payload. It comes with `payload_start`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload_bytes: Option<u64>,
 }
 
 /// A page of jobs, sorted by state, then by topic, and then in the order of submission.
@@ -369,6 +381,13 @@ impl From<JobInfo> for JobDetails {
             run_of: job.run_of,
             serial: job.serial.clone(),
             waits_for: job.waits_for,
+            parent: job.parent,
+            traceback: job.traceback.clone(),
+            payload_start: job
+                .payload_start
+                .as_ref()
+                .map(|start| (&start.bytes).into()),
+            payload_bytes: job.payload_start.as_ref().map(|start| start.total_bytes),
             job: job.into(),
         }
     }

@@ -1,11 +1,11 @@
-//! The headers with which NATS clients and HTTP callers set the options of a job.
+//! The headers with which NATS clients and HTTP callers set the options of a job, or add to its error.
 
 use std::fmt::Display;
 use std::str::FromStr;
 
 use tidings::Headers;
 use tidings::config::Count;
-use tidings::jobs::{JobOptions, SubmitOptions};
+use tidings::jobs::{Job, JobOptions, SubmitOptions};
 
 const KEY: &str = "Tidings-Key";
 const KEY_IS_NEW: &str = "Tidings-Key-Is-New";
@@ -15,6 +15,9 @@ const ATTEMPTS: &str = "Tidings-Attempts";
 const BACKOFF: &str = "Tidings-Backoff";
 const TTL: &str = "Tidings-TTL";
 const DEADLINE: &str = "Tidings-Deadline";
+/// The worker gets this header too.
+const PARENT: &str = "Tidings-Parent";
+pub(crate) const TRACEBACK: &str = "Tidings-Traceback";
 
 /// Returns the headers that a job's worker gets: those of the submitter, without the options. A status
 /// is left out too, because NATS libraries would take the job for a notice, and never answer it.
@@ -58,7 +61,19 @@ pub(crate) fn read(headers: &Headers) -> Result<SubmitOptions, String> {
     });
     options.is_key_new = parse(headers, KEY_IS_NEW)?.unwrap_or_default();
     options.serial = parse(headers, SERIAL)?;
+    // An application may have had a header of this name before.
+    options.parent = parse(headers, PARENT).unwrap_or_default();
     Ok(options)
+}
+
+/// Adds the value of the header [`TRACEBACK`] to a job. A header has one line, so the text may be a JSON string.
+pub(crate) fn with_traceback(job: Job, header: Option<&str>) -> Job {
+    match header {
+        Some(text) => {
+            job.with_traceback(&serde_json::from_str(text).unwrap_or_else(|_| text.to_owned()))
+        }
+        None => job,
+    }
 }
 
 pub(super) fn parse<T: FromStr<Err: Display>>(

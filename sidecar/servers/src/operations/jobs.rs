@@ -8,8 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::config::{Count, Time};
 use tidings::jobs::{
-    BulkChange, JobAction, JobChanges, JobFilter, JobId, JobInfo, JobPage, JobState, JobStream,
-    JobTopics, NextStream,
+    BulkChange, JobAction, JobChanges, JobFilter, JobId, JobInfo, JobPage, JobSearch, JobState,
+    JobStream, JobTopics, NextStream,
 };
 use tidings::{Pattern, Scope};
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ pub(super) fn definitions() -> Vec<Definition> {
         definition.strict().route(route(name, id, summary))
     };
     vec![
-        Definition::of::<ListJobs>()
+        Definition::of::<SearchJobs>()
             .subject("job.list", payload_with_any_limit)
             .route(route("GET /v1/jobs", "listJobs", "List jobs")),
         Definition::of::<CountJobs>()
@@ -111,7 +111,7 @@ pub(super) fn definitions() -> Vec<Definition> {
     ]
 }
 
-/// Lists the jobs in the whole cluster that the caller may see, without their payloads and results.
+/// The arguments of a list of jobs that nodes of all versions understand.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListJobs {
@@ -130,27 +130,59 @@ pub struct ListJobs {
     pub after: Option<String>,
 }
 
+/// Lists the jobs in the whole cluster that the caller may see, without their payloads and results.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SearchJobs {
+    /// The scope, if it is not your own.
+    scope: Option<Scope>,
+    /// Lists only the jobs of this topic or pattern.
+    #[serde(alias = "pattern")]
+    topic: Option<Pattern>,
+    /// Lists only the jobs in this state.
+    state: Option<JobState>,
+    /// Lists only the jobs with this serial key.
+    serial: Option<String>,
+    /// Lists only the jobs that this job has submitted.
+    parent: Option<JobId>,
+    /// Whether each job comes with the beginning of its payload.
+    pub(crate) payloads: Option<bool>,
+    /// The maximum number of jobs to return.
+    #[schemars(extend("default" = JobFilter::default().limit))]
+    pub(crate) limit: Option<PageJobs>,
+    /// The `next` of the previous answer, to continue the list.
+    after: Option<String>,
+}
+
 /// How many jobs a page may have.
 pub type PageJobs = Count<1, 1_000>;
 
-impl Request for ListJobs {
+impl Request for SearchJobs {
     type Output = JobPage;
     type Answer = JobDetailsPage;
 
     async fn run(self, context: &Context) -> Result<Self::Output, OperationError> {
-        let filter = JobFilter {
+        let mut search = JobSearch::from(JobFilter {
             pattern: self.topic,
             state: self.state,
             after: self.after,
             limit: self.limit.map_or(JobFilter::default().limit, Count::get),
-        };
-        Ok(context.jobs(self.scope)?.list(filter).await?)
+        });
+        search.serial = self.serial.filter(|key| !key.is_empty());
+        search.parent = self.parent;
+        search.with_payloads = self.payloads.unwrap_or_default();
+        Ok(context.jobs(self.scope)?.search(search).await?)
     }
 }
 
 /// A NATS client may ask for any number of jobs, and gets the nearest size that a page can have.
 fn payload_with_any_limit(payload: &[u8]) -> Result<Arguments, OperationError> {
-    let mut arguments = payload::json(payload, &["topic", "state", "after", "limit"])?;
+    let mut arguments = payload::json(
+        payload,
+        &[
+            "topic", "state", "serial", "parent", "payloads", "after", "limit",
+        ],
+    )?;
     if let Some(limit) = arguments.get_mut("limit")
         && let Some(number) = limit.as_u64()
     {

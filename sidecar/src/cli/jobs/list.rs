@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
-use tidings::jobs::JobState;
+use tidings::jobs::{JobId, JobState};
 use tidings::{NodeId, Pattern};
 use tidings_servers::api::{
     JobDetails, JobDetailsPage, JobRunsAnswer, JobTopicAnswer, JobTopicsAnswer,
@@ -28,6 +28,15 @@ pub(crate) struct ListArgs {
     /// Only jobs in this state
     #[arg(long, value_name = "STATE", value_parser = state_parser())]
     state: Option<JobState>,
+    /// Only jobs with this serial key
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
+    serial: Option<String>,
+    /// Only the jobs that this job has submitted
+    #[arg(long, value_name = "ID")]
+    parent: Option<JobId>,
+    /// Add the beginning of each payload
+    #[arg(long)]
+    payloads: bool,
     /// The most jobs to print
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
@@ -35,7 +44,7 @@ pub(crate) struct ListArgs {
     #[arg(long, value_name = "POSITION")]
     after: Option<String>,
     /// Print a line for each topic instead, with its workers and the number of jobs in each state
-    #[arg(long, conflicts_with_all = ["state", "limit", "after"])]
+    #[arg(long, conflicts_with_all = ["state", "serial", "parent", "payloads", "limit", "after"])]
     summary: bool,
     /// Print JSON
     #[arg(long)]
@@ -58,15 +67,27 @@ pub(super) async fn list(args: ListArgs) -> anyhow::Result<()> {
     let (mut jobs, mut next, mut unanswered) = (Vec::new(), args.after, BTreeSet::new());
     // A page can be short although more follow.
     loop {
-        let filter = json!(ListJobs {
+        let mut filter = json!(ListJobs {
             scope: None,
             topic: args.pattern.clone(),
             state: args.state,
             limit: Some((limit - jobs.len()).try_into().unwrap_or(PageJobs::MAX)),
             after: next,
         });
+        filter["serial"] = json!(args.serial);
+        filter["parent"] = json!(args.parent);
+        filter["payloads"] = json!(args.payloads);
         let page: JobDetailsPage = requests.ask(request("list", filter.to_string())?).await?;
-        jobs.extend(page.jobs);
+        // A node of release 0.5 ignores these filters. The serial keys of a token user begin with its name.
+        let is_wanted = |job: &JobDetails| {
+            args.parent.is_none_or(|parent| job.parent == Some(parent))
+                && args.serial.as_ref().is_none_or(|key| {
+                    job.serial
+                        .as_ref()
+                        .is_some_and(|serial| serial == key || serial.ends_with(&format!("/{key}")))
+                })
+        };
+        jobs.extend(page.jobs.into_iter().filter(is_wanted));
         unanswered.extend(page.unanswered);
         next = page.next;
         if next.is_none() || jobs.len() >= limit {
@@ -156,6 +177,9 @@ fn note(job: &JobDetails) -> Option<String> {
             .as_deref()
             .map(|key| format!("serial {}", in_one_cell(key))),
         report.map(in_one_cell),
+        job.payload_start
+            .as_ref()
+            .map(|start| format!("payload {}", in_one_cell(&show::as_text(start)))),
     ];
     parts
         .into_iter()

@@ -70,15 +70,18 @@ fn describe(job: &JobDetails) -> String {
             job.runs.as_ref().map(|runs| runs.warnings.join("\n")),
         ),
         ("run of", job.run_of.map(|id| id.to_string())),
+        ("parent", job.parent.map(|id| id.to_string())),
         ("due", job.due_ms.map(time)),
         ("expires", job.expires_ms.map(time)),
         ("progress", job.progress.clone()),
         ("last error", job.last_error.clone()),
+        ("traceback", job.traceback.clone()),
     ];
     for (name, value) in &job.headers {
         fields.push(("header", Some(format!("{name}: {value}"))));
     }
     fields.push(("payload", job.payload.as_ref().map(as_text)));
+    fields.push(("payload", payload_start(job)));
     fields.push(("result", job.result.as_ref().map(as_text)));
     let mut text = String::new();
     for (name, value) in fields {
@@ -123,7 +126,17 @@ pub(super) fn time(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
-fn as_text(bytes: &JobBytes) -> String {
+fn payload_start(job: &JobDetails) -> Option<String> {
+    let text = as_text(job.payload_start.as_ref()?);
+    Some(match (&job.payload_start, job.payload_bytes) {
+        (Some(JobBytes::Text(_)), Some(bytes)) if bytes > text.len() as u64 => {
+            format!("{text}… ({bytes} bytes in all)")
+        }
+        _ => text,
+    })
+}
+
+pub(super) fn as_text(bytes: &JobBytes) -> String {
     match bytes {
         JobBytes::Text(text) => text.clone(),
         JobBytes::Binary { .. } => "(not text; --json prints it in base64)".into(),

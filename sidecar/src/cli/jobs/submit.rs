@@ -42,6 +42,9 @@ pub(crate) struct SubmitArgs {
     /// job keeps its place through its delay and its retries
     #[arg(long, value_name = "KEY", allow_negative_numbers = true, value_parser = parse_serial)]
     serial: Option<String>,
+    /// The job whose program submits this one, for `tidings job list --parent`
+    #[arg(long, value_name = "ID")]
+    parent: Option<JobId>,
     /// How many nodes store the job, 1 or 2 [default: 2]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=2))]
     copies: Option<u16>,
@@ -97,6 +100,7 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     let options = [
         option(KEY, args.key),
         option(SERIAL, args.serial),
+        option("Tidings-Parent", args.parent),
         option(COPIES, args.copies),
         option("Tidings-Attempts", args.attempts),
         option("Tidings-Backoff", args.backoff),

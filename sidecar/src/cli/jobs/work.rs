@@ -46,7 +46,8 @@ pub(crate) struct WorkArgs {
     /// A shell command to run for each job. It reads the payload from standard input, and its output
     /// is the result. Each line on its standard error reports progress. If it fails, the end of
     /// its standard error is the attempt's error. It finds TIDINGS_TOPIC, TIDINGS_JOB_ID,
-    /// TIDINGS_JOB_ATTEMPT and TIDINGS_SENDER_IDENTITY, _ROLE, _AGENT and _NODE in its environment
+    /// TIDINGS_JOB_ATTEMPT and TIDINGS_SENDER_IDENTITY, _ROLE, _AGENT and _NODE in its environment.
+    /// TIDINGS_JOB_REDELIVERED is `true` if a worker may have begun the job before, and otherwise `false`
     #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
     run: Option<String>,
     /// Also write the program's output to the job's stream as it comes, for `tidings job submit --follow`

@@ -56,6 +56,7 @@ async fn worker_gets_true_headers_and_only_its_own_connection_can_answer() {
         "tidings-ttl: 1h",
         "Tidings-Job: 7",
         "Tidings-Attempt: 7",
+        "Tidings-Redelivered: maybe",
         "Tidings-Identity: boss",
         "Scene: 7",
     ];
@@ -70,6 +71,7 @@ async fn worker_gets_true_headers_and_only_its_own_connection_can_answer() {
         "Scene: 7",
         &format!("Tidings-Job: {id}"),
         "Tidings-Attempt: 1",
+        "Tidings-Redelivered: false",
     ];
     assert_eq!(job.headers, expected);
 
@@ -149,7 +151,9 @@ async fn unsubscribed_worker_answers_its_jobs_and_a_closed_one_loses_them() {
     drop(leaving);
     let again = other.next().await;
     assert!(
-        again.payload == "2" && again.has_header("Tidings-Attempt: 2"),
+        again.payload == "2"
+            && again.has_header("Tidings-Attempt: 2")
+            && again.has_header("Tidings-Redelivered: true"),
         "{again:?}"
     );
     other.client.tell("UNSUB work\r\n").await;

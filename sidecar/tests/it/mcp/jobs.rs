@@ -197,3 +197,28 @@ async fn serial_job_shows_its_key_and_what_it_waits_for() {
     assert_eq!(job["serial"], "c");
     assert_eq!(job["waits_for"], first["id"]);
 }
+
+#[tokio::test]
+async fn agent_sees_what_waiting_and_finished_mail_is_about() {
+    let server = TestServer::start().await;
+    let agent = server.agent();
+    let id = agent.submit("a", "read me").await;
+    agent.submit("b", &"long ".repeat(1_000)).await;
+    let inbox = agent.job_inbox("a").await;
+    assert_eq!(
+        agent.take(&inbox, "a", 50).await["job"]["redelivered"],
+        false
+    );
+    agent.report(&inbox, &id, "done").await.unwrap();
+    let done = agent
+        .tool("get_job", json!({ "id": id, "wait_seconds": 50 }))
+        .await;
+    assert_eq!(done.unwrap()["payload_start"], "read me");
+    let listed = agent.tool("list_jobs", json!({})).await.unwrap();
+    let waiting = listed["jobs"][0]["payload_start"].as_str().unwrap();
+    assert!(
+        waiting.starts_with("long long") && waiting.ends_with('…'),
+        "{waiting}"
+    );
+    assert_eq!(listed["jobs"][1]["payload_start"], "read me");
+}

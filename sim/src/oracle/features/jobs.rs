@@ -26,7 +26,7 @@ use crate::plan::event::PlanEvent;
 use crate::plan::job_event::Act;
 use crate::plan::{self, Plan};
 
-/// Jobs are not lost, do not wait without a reason, and run once unless a fault explains more.
+/// Jobs are not lost, and do not wait without a reason. They run again only after a fault, and never without a warning.
 ///
 /// `sim/README.md` lists the rules, and the faults that excuse a breach of each.
 #[derive(Debug)]
@@ -48,14 +48,19 @@ pub struct Jobs {
     keeps_jobs_briefly: bool,
     /// The patterns of the plan's workers that resume their jobs.
     resumed_patterns: Vec<Pattern>,
+    tally: Tally,
 }
 
 impl Oracle for Jobs {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
-        let hand_overs = self.hand_overs.check(event, &self.faults, truth);
+        let hand_overs = self
+            .hand_overs
+            .check(event, &self.faults, truth, &self.tally);
         self.faults.observe(event, truth);
         self.serial.observe(&self.faults, truth);
-        let schedules = self.schedules.check(event, &self.faults, truth);
+        let schedules = self
+            .schedules
+            .check(event, &self.faults, truth, &self.tally);
         hand_overs
             .and(schedules)
             .map_err(|problem| format!("jobs: {problem}"))?;
@@ -161,12 +166,12 @@ impl Oracle for Jobs {
     }
 
     fn tally(&self) -> Option<&Tally> {
-        Some(&self.serial.tally)
+        Some(&self.tally)
     }
 
     fn finish(&mut self, truth: &GroundTruth) -> Result<(), String> {
         self.jobs.iter().try_for_each(|(number, job)| {
-            let checked = job.check_end(&self.faults, truth);
+            let checked = job.check_end(&self.faults, truth, &self.tally);
             checked.map_err(|problem| format!("jobs: job {number} {problem}"))
         })
     }
@@ -193,6 +198,7 @@ impl Jobs {
             keeps_jobs_briefly: plan.done_kept_s.is_some()
                 || plan.jobs_max < Plan::default().jobs_max,
             resumed_patterns: resuming.collect(),
+            tally: Tally::default(),
         }
     }
 
@@ -215,6 +221,7 @@ impl Jobs {
                         submitter,
                         host: submission.host,
                         at: now,
+                        node_started: self.faults.starts[&submission.host],
                         receipt: None,
                     });
                 }
@@ -235,9 +242,17 @@ impl Jobs {
                 };
                 return self.check_receipt(job, submitter, receipt, truth);
             }
-            JobEvent::Refused { job, ref code, .. } => {
+            JobEvent::Refused {
+                job,
+                submitter,
+                ref code,
+            } => {
+                let mut submits = self.jobs[&job].submits.iter();
+                let submitted = submits
+                    .find(|submit| submit.submitter == submitter)
+                    .map_or(now, |submit| submit.at);
                 let is_of_disk = ["full", "unavailable"].contains(&code.as_str());
-                if code != "ended" && !(is_of_disk && self.faults.has_disk_been_full) {
+                if code != "ended" && !(is_of_disk && self.faults.was_disk_full_since(submitted)) {
                     return Err(format!("job {job} is refused with the code {code}"));
                 }
             }
@@ -288,12 +303,12 @@ impl Jobs {
                 let request = self.moves(run).request.take();
                 if request.is_some_and(|request| !request.has_key) {
                     self.moves(run).has_lost_key = true;
-                    self.serial.tally.add("job refused to another key");
+                    self.tally.add("job refused to another key");
                 }
                 self.free_slot(run, now);
             }
             JobEvent::GaveBack { run } => {
-                self.serial.tally.add("job given back");
+                self.tally.add("job given back");
                 self.free_slot(run, now);
             }
             JobEvent::Began {
@@ -302,6 +317,7 @@ impl Jobs {
                 job,
                 id,
                 attempt,
+                is_redelivered,
                 sender,
             } => {
                 self.check_id(job, id)?;
@@ -310,6 +326,8 @@ impl Jobs {
                     worker,
                     host: self.workers[&worker].host,
                     attempt,
+                    is_redelivered,
+                    submitter: sender.map(|(_, submitter)| submitter),
                     began: now,
                     ended: None,
                     is_stopping: false,
@@ -353,7 +371,7 @@ impl Jobs {
             JobEvent::Changing { job, change } => match change {
                 Change::Cancel => self.job(job).is_cancel_requested = true,
                 Change::Retry => self.job(job).is_retry_requested = true,
-                Change::Delete => self.job(job).is_delete_requested = true,
+                Change::Delete => self.job(job).delete_requests += 1,
             },
             JobEvent::Changed { job, change } => match change {
                 Change::Cancel => _ = self.job(job).cancelled.get_or_insert(now),
@@ -400,14 +418,22 @@ impl Jobs {
             return Err(format!("job {number} is new, but its key counts as known"));
         }
         let may_lack_copy = receipt.is_duplicate
-            || job.is_delete_requested
+            || job.is_delete_requested()
             || truth.run(owner).is_none()
             || !(0..truth.hosts.len())
                 .any(|host| host != owner && self.faults.is_staying(host, truth))
-            || self.faults.has_disk_been_full
+            || self.faults.was_disk_full_since(submitted)
             || !self
                 .faults
                 .was_calm(submitted.saturating_sub(SETTLE)..truth.at);
+        self.tally.add_if(
+            job.plan.copies > 1 && !may_lack_copy,
+            "job owed its second copy",
+        );
+        self.tally.add_if(
+            job.submits.len() > 1 && !job.may_have_twin(&self.faults, truth),
+            "job owed one job for its key",
+        );
         if receipt.copies < job.plan.copies && !may_lack_copy {
             return Err(format!("job {number} is confirmed without its second copy"));
         }
@@ -434,18 +460,21 @@ impl Jobs {
         if deleted.is_some_and(|at| self.faults.has_settled(at..truth.at)) {
             return Err("it is deleted".into());
         }
-        if let Some(repetition) = job.find_repetition(run.attempt, &self.faults, truth) {
-            return Err(repetition);
-        }
+        self.tally.add_if(
+            job.plan.after_ms > 0 && !job.may_have_restarted(),
+            "job owed its delay",
+        );
+        self.check_repetition(job, run, truth)?;
         self.serial
-            .check_turn(number, &self.jobs, &self.faults, truth)?;
+            .check_turn(number, &self.jobs, &self.faults, truth, &self.tally)?;
         let keeps_order = self.has_one_slot && !self.faults.has_had_outage();
         let is_first = job.runs.is_empty() && job.submits.len() == 1 && !job.is_retry_requested;
         // The copies of refused jobs may come back to their owner in any order.
-        let may_be_refused = self.faults.has_disk_been_full && job.submits[0].receipt.is_none();
-        if keeps_order
-            && !may_be_refused
-            && is_first
+        let may_be_refused =
+            job.submits[0].receipt.is_none() && self.faults.was_disk_full_since(job.submits[0].at);
+        let is_order_owed = keeps_order && !may_be_refused && is_first;
+        self.tally.add_if(is_order_owed, "job owed its order");
+        if is_order_owed
             && let Some(last) = self.last_begun.insert(job.submits[0].submitter, number)
             && last > number
         {
@@ -461,6 +490,36 @@ impl Jobs {
         if worker.runs.len() >= worker.slots {
             return Err(format!("its {} slots are taken", worker.slots));
         }
+        Ok(())
+    }
+
+    fn check_repetition(
+        &self,
+        job: &History,
+        run: &Run,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        self.tally.add("job delivered");
+        match job.earlier_run(run) {
+            Some(earlier) if !run.is_redelivered => {
+                return Err(format!(
+                    "it comes without a warning of run {}",
+                    earlier.number
+                ));
+            }
+            Some(_) => self.tally.add("job owed its warning"),
+            None => self
+                .tally
+                .add_if(run.is_redelivered, "job warned of without a cause"),
+        }
+        let is_known = |earlier: &Run| !job.may_repeat(earlier, &self.faults, truth);
+        if let Some(repetition) = job.find_repetition(run.attempt, &self.faults, truth, is_known) {
+            return Err(repetition);
+        }
+        let is_needless = job
+            .find_repetition(u32::MAX, &self.faults, truth, |_| true)
+            .is_some();
+        self.tally.add_if(is_needless, "job repeated after a fault");
         Ok(())
     }
 
@@ -494,7 +553,7 @@ impl Jobs {
             return Err(format!("run {number} is resumed with another key"));
         }
         self.moves(number).resume(now);
-        self.serial.tally.add("job resumed");
+        self.tally.add("job resumed");
         let job = &self.jobs[&self.runs[&number]];
         let mut runs = job.runs.iter();
         if runs.any(|run| {
@@ -502,9 +561,7 @@ impl Jobs {
                 && !self.faults.was_calm(run.began..now)
                 && job.is_always_known(run, &self.faults)
         }) {
-            self.serial
-                .tally
-                .add("job owed its resumption after a fault");
+            self.tally.add("job owed its resumption after a fault");
         }
         Ok(())
     }
@@ -520,37 +577,21 @@ impl Jobs {
         run.is_stopping = run.ended.is_none();
         run.ended.get_or_insert(truth.at);
         run.has_failed |= matches!(reason, Stop::Deadline | Stop::Ended);
-        let (worker, began) = (run.worker, run.began);
+        let worker = run.worker;
         let job = &self.jobs[&self.runs[&number]];
         let has_reason = match reason {
-            Stop::Cancelled => job.is_cancel_requested || job.is_delete_requested,
+            Stop::Cancelled => job.is_cancel_requested || job.is_delete_requested(),
             Stop::Deadline => job.plan.deadline_ms.is_some_and(|ms| silent_ms >= ms),
             Stop::Ended => self.workers[&worker].has_ended,
             Stop::GivenUp => true,
             Stop::Superseded | Stop::Refused => {
+                let may_be_refused = |run: &Run| {
+                    reason == Stop::Refused
+                        && run.number == number
+                        && job.may_refuse(run, &self.faults, truth.at)
+                };
                 let mut runs = job.runs.iter();
-                // A result that seemed lost with its node may turn up, and end the repetition.
-                let is_repeated = |run: &Run| {
-                    run.act.is_some()
-                        && run.ended.is_some_and(|at| {
-                            at <= began && self.faults.may_lose_answer(run.host, at)
-                        })
-                };
-                let is_hidden = |run: &Run| match run.number == number {
-                    true => job.may_overlook(run, truth.at, &self.faults),
-                    false => {
-                        self.faults.may_hide(run.began.min(began)..truth.at)
-                            || job.may_overlook(run, run.ended.unwrap_or(truth.at), &self.faults)
-                    }
-                };
-                let may_be_refused =
-                    |run: &Run| run.number == number && job.may_refuse(run, &self.faults, truth.at);
-                runs.any(|run| {
-                    is_hidden(run)
-                        || is_repeated(run)
-                        || reason == Stop::Refused && may_be_refused(run)
-                }) || job.may_have_restarted()
-                    || job.may_have_twin(&self.faults, truth)
+                runs.any(|run| job.may_repeat(run, &self.faults, truth) || may_be_refused(run))
             }
         };
         match has_reason {

@@ -214,6 +214,16 @@ impl Draw {
             let host = self.any_host();
             let pause = self.pause(&[0.3, 5.0]);
             self.add(at + pause, PlanEvent::Delete { host, job });
+            if submission.keyed {
+                let host = (host + 1) % self.plan.nodes;
+                self.add(
+                    at + 1.5 * pause,
+                    PlanEvent::Submit(Submission {
+                        host,
+                        ..submission.clone()
+                    }),
+                );
+            }
         }
         let first = Submission {
             is_key_new: submission.keyed && self.random.random(),

@@ -91,6 +91,39 @@ async fn previous_release_opens_a_store_with_serial_jobs() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn store_with_notes_goes_to_the_previous_release_and_back() -> Result<()> {
+    let cluster = Cluster::up(1)?;
+    let agent = Agent::connect(&cluster, &[1]).await?;
+    for number in 0..JOBS {
+        let mut headers = HeaderMap::new();
+        headers.insert("Tidings-Serial", "conversation");
+        headers.insert("Tidings-Key", number.to_string());
+        headers.insert("Tidings-Parent", "7".repeat(32));
+        agent
+            .ask("serial.queued", headers, &payload(number), 0, has_id)
+            .await?;
+    }
+    cluster.kill("n1")?;
+    cluster.start_as("n1", &previous_binary()?)?;
+    cluster.wait_agreed(&[1]).await?;
+    run_in_order(&cluster.node(1)?.connect().await?).await?;
+    cluster.stop("n1")?;
+    cluster.start_as("n1", binary())?;
+    cluster.wait_agreed(&[1]).await?;
+
+    let agent = Agent::connect(&cluster, &[1]).await?;
+    let filter = r#"{"serial": "conversation", "limit": 1000}"#;
+    let page = agent
+        .ask("list", HeaderMap::new(), filter, 0, Value::is_object)
+        .await?;
+    ensure!(
+        page["jobs"].as_array().map(Vec::len) == Some(JOBS),
+        "{page}"
+    );
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn damaged_store_is_reported_and_repaired_while_its_node_runs() -> Result<()> {
     let cluster = Cluster::up(1)?;
     let agent = Agent::connect(&cluster, &[1]).await?;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::features::jobs::notes::EXCERPT_BYTES_MAX;
 use crate::features::jobs::protocol::{JobMessage, Outcome, Replication, Report};
 use crate::features::jobs::record::Content;
 use crate::features::jobs::scheduler::Input;
@@ -20,9 +21,14 @@ pub(super) fn bytes(input: &Input) -> u64 {
 
 fn message_bytes(message: &JobMessage) -> u64 {
     bytes_to_change(match message {
-        JobMessage::Report(Report::Ended(_, _, Outcome::Done(result))) => result.len(),
+        JobMessage::Report(Report::Ended(_, _, Outcome::Done(result), _)) => {
+            result.len() + EXCERPT_BYTES_MAX
+        }
+        JobMessage::Report(Report::Ended(.., remarks)) => {
+            remarks.traceback.as_ref().map_or(0, |text| text.len())
+        }
         JobMessage::Replication(Replication::Copy(copy) | Replication::EarlyCopy(copy)) => {
-            copy.content.as_ref().map_or(0, Content::bytes)
+            copy.content.as_ref().map_or(0, Content::bytes) + copy.record.notes.bytes()
         }
         _ => 0,
     })
@@ -64,7 +70,7 @@ pub(super) fn take(inputs: &mut VecDeque<Input>, space: u64) -> Vec<Input> {
 /// Without this, a result that does not fit would fail its commit each time that it is sent again.
 fn drop_content(message: &mut JobMessage) {
     match message {
-        JobMessage::Report(Report::Ended(_, _, outcome)) => {
+        JobMessage::Report(Report::Ended(_, _, outcome, _)) => {
             *outcome = Outcome::Failed("the node's disk has no space for the result".into());
         }
         // The scheduler answers that it has no room for such a copy.
@@ -75,5 +81,5 @@ fn drop_content(message: &mut JobMessage) {
     }
 }
 
-/// The reserve has the space for a content of this size, which is the default limit of a payload.
-const RESERVED_CONTENT_BYTES: usize = 1 << 20;
+/// The reserve has the space for a content of this size, which is the default limit of a payload, with its notes.
+const RESERVED_CONTENT_BYTES: usize = (1 << 20) + 4 * EXCERPT_BYTES_MAX;

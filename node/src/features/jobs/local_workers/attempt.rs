@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::StopReason;
-use crate::features::jobs::protocol::{Outcome, Report, WorkerNumber};
+use crate::features::jobs::protocol::{Outcome, Remarks, Report, WorkerNumber};
 use crate::features::jobs::record::Spec;
 use crate::features::resume_key::Mark;
 
@@ -20,6 +20,8 @@ pub(crate) type Ticket = u64;
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) id: JobId,
+    pub(super) generation: Option<u64>,
+    pub(super) is_redelivered: bool,
     pub(super) topic: Topic,
     /// The worker whose slot it takes. A resumed attempt may have none.
     pub(super) worker: Option<WorkerNumber>,
@@ -32,6 +34,7 @@ pub(super) struct Attempt {
     pub(super) last_sign: Instant,
     pub(super) progress: Option<String>,
     pub(super) has_unsent_progress: bool,
+    pub(super) traceback: Option<Arc<str>>,
     /// Whether the attempt must run alone, and its worker has not taken it yet.
     pub(super) is_withheld: bool,
     pub(super) is_taken: bool,
@@ -56,6 +59,8 @@ impl Attempt {
     ) -> Self {
         Self {
             id,
+            generation: None,
+            is_redelivered: true,
             topic: spec.topic.clone(),
             worker: None,
             session,
@@ -65,6 +70,7 @@ impl Attempt {
             last_sign: now,
             progress: None,
             has_unsent_progress: false,
+            traceback: None,
             is_withheld: false,
             is_taken: false,
             is_serial: spec.line().is_some(),
@@ -82,6 +88,19 @@ impl Attempt {
 
     pub(super) fn is(&self, number: u32, mark: Mark) -> bool {
         self.mark == Some(mark) && self.number() == number
+    }
+
+    pub(super) fn remarks(&self, outcome: &Outcome) -> Remarks {
+        let is_postponed = matches!(outcome, Outcome::Postponed(_));
+        Remarks {
+            generation: self.generation,
+            progress: self
+                .progress
+                .as_deref()
+                .filter(|_| is_postponed)
+                .map(Into::into),
+            traceback: self.traceback.clone(),
+        }
     }
 
     /// Whether it goes on if its session is suspended, or this node ends.
@@ -120,7 +139,7 @@ impl Attempt {
             wanted(node) && self.announce_at.is_none()
         });
         schedulers.map(|(node, number)| {
-            let report = Report::running(self.id, *number, self.progress.clone(), self.mark);
+            let report = Report::Running(self.id, *number, self.progress.clone(), self.mark);
             (Some(node.clone()), report)
         })
     }

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::attempt::ANNOUNCE_AGAIN;
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::protocol::{Outcome, Report};
+use crate::features::jobs::protocol::{Outcome, Remarks, Report};
 use crate::features::resume_key::{EXCLUSIVE_WAIT, Mark};
 
 /// The outcomes that no scheduler has stored yet. Beyond [`BYTES_MAX`] or [`KEPT`], the oldest is
@@ -30,6 +30,7 @@ pub(crate) struct Outcomes {
 struct Unclaimed {
     mark: Mark,
     outcome: Outcome,
+    remarks: Remarks,
     since: Instant,
     announce_at: Instant,
 }
@@ -39,6 +40,7 @@ struct Retained {
     /// Each scheduler that waited for the attempt, with its number for it, in the order of their claims.
     schedulers: Vec<(NodeId, u32)>,
     outcome: Outcome,
+    remarks: Remarks,
     since: Instant,
 }
 
@@ -47,16 +49,17 @@ impl Outcomes {
         &mut self,
         id: JobId,
         schedulers: Vec<(NodeId, u32)>,
-        outcome: Outcome,
+        (outcome, remarks): (Outcome, Remarks),
         since: Instant,
     ) {
         self.forget(id);
         let retained = Retained {
             schedulers,
             outcome,
+            remarks,
             since,
         };
-        self.bytes += bytes_of(&retained.outcome);
+        self.bytes += bytes_of(&retained.outcome, &retained.remarks);
         self.by_job.insert(id, retained);
         self.by_age.insert((since, id));
         self.forget_old(since);
@@ -73,16 +76,19 @@ impl Outcomes {
         &mut self,
         id: JobId,
         (attempt, mark): (u32, Mark),
-        outcome: Outcome,
+        (outcome, remarks): (Outcome, Remarks),
         now: Instant,
     ) {
-        let outcomes = self.unclaimed.values().map(|other| &other.outcome);
-        let is_full = self.unclaimed.len() >= UNCLAIMED_MAX
-            || outcomes.map(bytes_of).sum::<usize>() >= BYTES_MAX;
+        let sizes = self
+            .unclaimed
+            .values()
+            .map(|other| bytes_of(&other.outcome, &other.remarks));
+        let is_full = self.unclaimed.len() >= UNCLAIMED_MAX || sizes.sum::<usize>() >= BYTES_MAX;
         if outcome.is_retained() && !is_full {
             let unclaimed = Unclaimed {
                 mark,
                 outcome,
+                remarks,
                 since: now,
                 announce_at: now,
             };
@@ -124,7 +130,7 @@ impl Outcomes {
     fn forget(&mut self, id: JobId) {
         if let Some(retained) = self.by_job.remove(&id) {
             self.by_age.remove(&(retained.since, id));
-            self.bytes -= bytes_of(&retained.outcome);
+            self.bytes -= bytes_of(&retained.outcome, &retained.remarks);
         }
     }
 
@@ -136,35 +142,35 @@ impl Outcomes {
         }
     }
 
-    /// Returns the outcome of an attempt that is not running here.
+    /// Returns the report about an attempt that is not running here.
     pub(super) fn answer_claim(
         &mut self,
         scheduler: &NodeId,
         id: JobId,
         attempt: u32,
         now: Instant,
-    ) -> Outcome {
+    ) -> Report {
         if let Some(unclaimed) = self.unclaimed.remove(&(id, attempt))
-            && self.result(id).is_none()
+            && self.result(id, attempt).is_none()
         {
             self.retain(
                 id,
                 vec![(scheduler.clone(), attempt)],
-                unclaimed.outcome,
+                (unclaimed.outcome, unclaimed.remarks),
                 now,
             );
         }
-        let has_ended = self.resumed.contains_key(&(id, attempt));
-        let outcome = self.of(id, attempt);
-        outcome
-            .or(has_ended.then_some(Outcome::Released))
-            .unwrap_or_else(|| {
-                if self.denied.len() >= DENIED_MAX {
-                    self.denied.pop_first();
-                }
-                self.denied.insert((id, attempt), scheduler.clone());
-                Outcome::Lost
-            })
+        if self.of(id, attempt).is_some() {
+            return self.by_job[&id].report(id, attempt);
+        }
+        if self.resumed.contains_key(&(id, attempt)) {
+            return Report::ended(id, attempt, Outcome::Released);
+        }
+        if self.denied.len() >= DENIED_MAX {
+            self.denied.pop_first();
+        }
+        self.denied.insert((id, attempt), scheduler.clone());
+        Report::ended(id, attempt, Outcome::Lost)
     }
 
     /// Returns whether the claim of another scheduler, which runs the job again, has overtaken this offer.
@@ -175,19 +181,19 @@ impl Outcomes {
     }
 
     /// Returns the outcome of an attempt. A result counts whichever attempt it is from.
-    pub(super) fn of(&self, id: JobId, attempt: u32) -> Option<Outcome> {
+    pub(super) fn of(&self, id: JobId, attempt: u32) -> Option<&Outcome> {
         let retained = self.by_job.get(&id)?;
         let is_of_attempt = retained
             .schedulers
             .iter()
             .any(|(_, number)| *number == attempt);
-        self.result(id)
-            .or_else(|| is_of_attempt.then(|| retained.outcome.clone()))
+        (is_of_attempt || retained.is_result()).then_some(&retained.outcome)
     }
 
-    pub(super) fn result(&self, id: JobId) -> Option<Outcome> {
-        let outcome = &self.by_job.get(&id)?.outcome;
-        matches!(outcome, Outcome::Done(_)).then(|| outcome.clone())
+    /// Returns the report of a job's result, under this number of an attempt.
+    pub(super) fn result(&self, id: JobId, attempt: u32) -> Option<Report> {
+        let retained = self.by_job.get(&id)?;
+        retained.is_result().then(|| retained.report(id, attempt))
     }
 
     /// Whether one of the connected schedulers, which include this node's own, may still store an outcome.
@@ -208,17 +214,29 @@ impl Outcomes {
                 .schedulers
                 .iter()
                 .find(|(other, _)| other == node)?;
-            Some(Report::Ended(*id, *number, retained.outcome.clone()))
+            Some(retained.report(*id, *number))
         })
     }
 }
 
-fn bytes_of(outcome: &Outcome) -> usize {
-    256 + match outcome {
-        Outcome::Done(result) => result.len(),
-        Outcome::Failed(error) | Outcome::Rejected(error) => error.len(),
-        _ => 0,
+impl Retained {
+    fn is_result(&self) -> bool {
+        matches!(self.outcome, Outcome::Done(_))
     }
+
+    fn report(&self, id: JobId, attempt: u32) -> Report {
+        Report::Ended(id, attempt, self.outcome.clone(), self.remarks.clone())
+    }
+}
+
+fn bytes_of(outcome: &Outcome, remarks: &Remarks) -> usize {
+    let texts = remarks.progress.iter().chain(&remarks.traceback);
+    256 + texts.map(|text| text.len()).sum::<usize>()
+        + match outcome {
+            Outcome::Done(result) => result.len(),
+            Outcome::Failed(error) | Outcome::Rejected(error) => error.len(),
+            _ => 0,
+        }
 }
 
 const BYTES_MAX: usize = 128 << 20;

@@ -52,6 +52,8 @@ impl LocalWorkers {
             attempt: 1,
             spec: spec.into(),
             task,
+            generation: None,
+            is_first: true,
         };
         self.reports.clear();
         self.receive(&owner(), order(offer.into()), Instant::now());
@@ -68,7 +70,7 @@ impl LocalWorkers {
 
     fn outcome(&self, job: u8) -> Option<Outcome> {
         self.reports.iter().find_map(|(_, report)| match report {
-            Report::Ended(of, _, outcome) if *of == id(job) => Some(outcome.clone()),
+            Report::Ended(of, _, outcome, _) if *of == id(job) => Some(outcome.clone()),
             _ => None,
         })
     }

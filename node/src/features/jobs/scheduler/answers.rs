@@ -15,12 +15,14 @@ use super::{runs, schedules};
 use crate::core::message::headers::Headers;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobAction, JobState, StopReason};
+use crate::features::jobs::notes::Excerpt;
 use crate::features::jobs::options::Due;
 use crate::features::jobs::protocol::{
-    Answer, Found, JobMessage, NewJob, Order, QUERY_WAIT, Query,
+    Answer, Found, JobMessage, Listing, NewJob, Order, QUERY_WAIT, Query,
 };
 use crate::features::jobs::record::{Content, Record, Task, Tombstone};
 use crate::features::jobs::store::error::Result;
+use crate::features::jobs::store::summary::Row;
 
 /// A node, and its number for a query.
 type Asker = (NodeId, u64);
@@ -97,13 +99,7 @@ impl Answers {
                 ledger.sealer.verify(&asker.0, id, &mut job.spec, &job.task);
                 replace(ledger, limits, dispatch, id, *job)?
             }
-            Query::List(listing) => {
-                let (rows, last_key) = ledger.tables.list(&listing)?;
-                let found = rows
-                    .into_iter()
-                    .map(|row| found(ledger, dispatch, row.record));
-                Answer::Page(found.collect::<Result<_>>()?, last_key)
-            }
+            Query::List(listing) => page(ledger, dispatch, &listing)?,
             Query::Topics(scope, pattern) => {
                 let (mut rows, left_out) = ledger.tables.topics(&scope, pattern.as_ref())?;
                 for row in &mut rows {
@@ -274,7 +270,8 @@ fn retry(ledger: &Ledger<'_>, record: &mut Record) -> Result<()> {
     Ok(())
 }
 
-/// Ends the delay or the backoff of a job, or of a schedule's run. Only the owner knows that no worker has it.
+/// Ends the delay or the backoff of a job, or of a schedule's run, also if that is yet to follow a running attempt.
+/// Only the owner knows whether a worker has the job.
 fn run_now(
     ledger: &mut Ledger<'_>,
     limits: &Limits,
@@ -299,9 +296,12 @@ fn run_now(
         }
     }
     let id = old.record.id;
-    if old.is_owned && old.record.status.due_ms().is_some() {
+    if old.is_owned {
         let mut new = old.clone();
-        ledger.time.requeue(&mut new.record, None);
+        new.record.notes.is_woken = true;
+        if old.record.status.due_ms().is_some() {
+            ledger.time.requeue(&mut new.record, None);
+        }
         ledger.decide(Some(old), new)?;
     }
     describe(ledger, dispatch, id)
@@ -324,6 +324,29 @@ fn replace(
     }
     schedules::replace(ledger, limits, ledger.tables.indexed_row(id)?, job)?;
     describe(ledger, dispatch, id)
+}
+
+fn page(ledger: &mut Ledger<'_>, dispatch: &Dispatch, listing: &Listing) -> Result<Answer> {
+    let (rows, last_key) = ledger.tables.list(listing)?;
+    let mut page = Vec::new();
+    let mut read_bytes = 0;
+    for Row { mut record, .. } in rows {
+        record.notes.traceback = None;
+        if !listing.selection.with_payloads {
+            record.notes.payload = None;
+        } else if record.status.state != JobState::Done
+            && let Content::Task(task) = ledger.tables.content(record.id)?
+        {
+            read_bytes += task.payload.len();
+            record.notes.payload = Some(Excerpt::of(&task.payload));
+        }
+        let end = (read_bytes > PAGE_READ_BYTES_MAX).then(|| record.list_key());
+        page.push(found(ledger, dispatch, record)?);
+        if end.is_some() {
+            return Ok(Answer::Page(page, end));
+        }
+    }
+    Ok(Answer::Page(page, last_key))
 }
 
 fn describe(ledger: &Ledger<'_>, dispatch: &Dispatch, id: JobId) -> Result<Answer> {
@@ -368,5 +391,7 @@ fn keeps_waiting(query: &Query, record: &Record) -> bool {
     }
 }
 
+/// Jobs wait while a page is read, so it ends after this many bytes of payloads.
+const PAGE_READ_BYTES_MAX: usize = 8 << 20;
 const CHECKS_MAX: usize = 1_024;
 const WAITERS_MAX: usize = 1_000_000;

@@ -1,137 +1,108 @@
-//! Charges the unfinished jobs in this store to the identities that have submitted them.
+//! The share of each identity in this store.
 //!
-//! Reading all jobs would delay a start. So the jobs from before it are counted only once the store is nearly
-//! full, which is before any reserve matters. Jobs without an identity are charged to nobody.
+//! Unfinished jobs are charged to the account of their submitter, unless it has no identity. Ended jobs are only
+//! counted, because they give way to new ones.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tidings_bounds::accounts::{Account, Accounts, Capacity, Charge, Resource};
+use tidings_bounds::accounts::{Accounts, Charge, Resource};
 
-use super::ledger::{Change, Ledger};
-use super::step::BATCH_MAX;
 use crate::core::access::user::owner_named;
-use crate::features::jobs::error::JobError;
-use crate::features::jobs::record::Spec;
-use crate::features::jobs::store::error::Result;
-use crate::features::jobs::store::search::Sweep;
-use crate::features::jobs::store::summary::Row;
+use crate::features::jobs::store::loads::{Share, share_of};
+use crate::features::jobs::store::summary::{Load, Row};
+use crate::features::jobs::store::tables::Place;
 
 #[derive(Default)]
 pub(super) struct Charges {
-    /// The number of jobs and their bytes, for each identity that has any.
-    by_identity: HashMap<Box<str>, [Charge; 2]>,
-    has_uncounted_jobs: bool,
+    /// The number of unfinished jobs and their bytes, for each identity that has any.
+    open: HashMap<Box<str>, [Charge; 2]>,
+    ended: HashMap<Box<str>, Load>,
+    /// The greatest weight of one identity's ended jobs, and how often that may be used before it is computed again.
+    largest: (u64, usize),
+    /// The timer of the last ended job that an eviction has spared. The next eviction goes on behind it.
+    pub(super) spared: Option<Place>,
 }
 
 impl Charges {
-    pub(super) fn load(&mut self, ledger: &Ledger<'_>) {
-        self.has_uncounted_jobs = ledger.tables.summary.open.jobs > 0;
+    pub(super) fn load(&mut self, accounts: &Arc<Accounts>, loads: BTreeMap<Share<String>, Load>) {
+        for ((identity, has_ended), load) in loads {
+            self.add(
+                accounts,
+                (&identity, has_ended),
+                [load.jobs as i64, load.bytes as i64],
+            );
+        }
     }
 
-    pub(super) fn follow(&mut self, accounts: &Arc<Accounts>, change: &Change) {
-        let [old, new] = [&change.old, &change.new].map(|row| row.as_ref().and_then(charged));
-        if old == new {
-            return;
+    pub(super) fn follow(
+        &mut self,
+        accounts: &Arc<Accounts>,
+        old: Option<&Row>,
+        new: Option<&Row>,
+    ) {
+        let [old, new] = [old, new]
+            .map(|row| row.and_then(|row| Some((share_of(row)?, row.all_bytes() as i64))));
+        if old != new {
+            for ((share, bytes), sign) in new.zip(Some(1)).into_iter().chain(old.zip(Some(-1))) {
+                self.add(accounts, share, [sign, sign * bytes]);
+            }
         }
-        if let Some((identity, bytes)) = new {
-            if !self.by_identity.contains_key(identity) {
+    }
+
+    /// Whether the ended jobs of this job's submitter take at least half as much of the store as anybody's. Each job
+    /// counts for `job_bytes` besides its own bytes.
+    pub(super) fn is_among_largest(&mut self, row: &Row, job_bytes: u64) -> bool {
+        let weight = |load: &Load| {
+            load.bytes
+                .saturating_add(load.jobs.saturating_mul(job_bytes))
+        };
+        if self.largest.1 == 0 {
+            self.largest = (
+                self.ended.values().map(weight).max().unwrap_or(0),
+                self.ended.len(),
+            );
+        }
+        self.largest.1 = self.largest.1.saturating_sub(1);
+        let load = share_of(row).and_then(|(identity, _)| self.ended.get(identity));
+        load.is_none_or(|load| weight(load) >= self.largest.0 / 2)
+    }
+
+    /// Lets the next eviction begin with the first ended job.
+    pub(super) fn spare_none(&mut self) {
+        self.largest.1 = 0;
+        self.spared = None;
+    }
+
+    fn add(
+        &mut self,
+        accounts: &Arc<Accounts>,
+        (identity, has_ended): Share<&str>,
+        [jobs, bytes]: [i64; 2],
+    ) {
+        if has_ended {
+            if !self.ended.contains_key(identity) {
+                self.ended.insert(identity.into(), Load::default());
+            }
+            let load = self.ended.get_mut(identity).expect("it was just added");
+            load.add(jobs, bytes);
+            if load.jobs == 0 {
+                self.ended.remove(identity);
+            }
+        } else if !identity.is_empty() {
+            if !self.open.contains_key(identity) {
                 let account = accounts.open(owner_named(identity));
                 let charges = [Resource::Jobs, Resource::JobBytes]
                     .map(|resource| account.charge_unchecked(resource, 0));
-                self.by_identity.insert(identity.into(), charges);
+                self.open.insert(identity.into(), charges);
             }
-            self.add(identity, [1, bytes]);
-        }
-        if let Some((identity, bytes)) = old {
-            self.add(identity, [-1, -bytes]);
-        }
-    }
-
-    /// Returns the refusal if the account may not add a job of so many bytes. `topics` is the number of
-    /// topics with queued jobs, unless the job's topic is among them.
-    pub(super) fn check(
-        &mut self,
-        ledger: &mut Ledger<'_>,
-        account: &Account,
-        (spec, bytes): (&Spec, u64),
-        topics: Option<usize>,
-    ) -> Result<Option<JobError>> {
-        let open = ledger.tables.summary.open;
-        let config = ledger.config;
-        // Each job of an account counts as a topic that it holds.
-        let limits = [
-            (
-                Resource::Jobs,
-                ("topics_max", config.topics_max.get()),
-                topics,
-                1,
-            ),
-            (
-                Resource::Jobs,
-                ("count_max", config.count_max.get()),
-                Some(open.jobs as usize),
-                1,
-            ),
-            (
-                Resource::JobBytes,
-                ledger.bytes_max(),
-                Some(open.bytes as usize),
-                bytes as usize,
-            ),
-        ];
-        for (resource, (setting, max), used, amount) in limits {
-            let Some(used) = used else { continue };
-            if self.has_uncounted_jobs && spec.identity().is_some() && used >= max - max / 4 {
-                self.count_all(ledger)?;
+            let charges = self.open.get_mut(identity).expect("it was just added");
+            for (charge, amount) in charges.iter_mut().zip([jobs, bytes]) {
+                charge.set(charge.amount().saturating_add_signed(amount as isize));
             }
-            let capacity = match Capacity::of(max).with_used(used) {
-                // Users may have far more jobs than there are topics.
-                capacity if setting == "topics_max" => capacity.for_users(usize::MAX),
-                capacity => capacity,
-            };
-            if account.check(resource, amount, capacity).is_err() {
-                return Ok(Some(JobError::Full { setting, max }));
+            if charges[0].amount() == 0 {
+                self.open.remove(identity);
             }
         }
-        Ok(None)
     }
-
-    fn count_all(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
-        *self = Self::default();
-        let mut sweep = Sweep::open();
-        while !sweep.is_complete() {
-            for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {
-                self.follow(
-                    &ledger.moment.accounts,
-                    &Change {
-                        old: None,
-                        new: Some(row),
-                    },
-                );
-            }
-        }
-        Ok(())
-    }
-
-    fn add(&mut self, identity: &str, amounts: [isize; 2]) {
-        let Some(charges) = self.by_identity.get_mut(identity) else {
-            return;
-        };
-        for (charge, amount) in charges.iter_mut().zip(amounts) {
-            charge.set(charge.amount().saturating_add_signed(amount));
-        }
-        if charges[0].amount() == 0 {
-            self.by_identity.remove(identity);
-        }
-    }
-}
-
-/// Returns the identity that pays for a job, and the job's bytes.
-fn charged(row: &Row) -> Option<(&str, isize)> {
-    let is_open = !row.record.status.state.has_ended();
-    Some((
-        row.record.spec.identity().filter(|_| is_open)?,
-        row.bytes as isize,
-    ))
 }

@@ -20,9 +20,11 @@ use super::ledger::{Change, Ledger};
 use super::retention::Retention;
 use super::serial::Serial;
 use super::step::{BATCH_MAX, Phase};
+use super::untried::Untried;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobState, StopReason};
-use crate::features::jobs::protocol::{Offer, Order, Outcome, Report, WorkerNumber, WorkerProfile};
+use crate::features::jobs::notes::Excerpt;
+use crate::features::jobs::protocol::{Offer, Order, Outcome, Remarks, Report, WorkerNumber};
 use crate::features::jobs::record::{Content, Record, Spec, WAITS_FOR};
 use crate::features::jobs::status::WorkerName;
 use crate::features::jobs::store::error::{Result, StoreError};
@@ -36,6 +38,7 @@ pub(super) struct Dispatch {
     attempts: Attempts,
     stops: Stops,
     pub(super) serial: Serial,
+    pub(super) untried: Untried,
     /// Whether jobs wait for their new owner instead of going to workers.
     is_paused: bool,
 }
@@ -50,6 +53,7 @@ pub(super) struct Offers {
 
 impl Dispatch {
     pub(super) fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        self.untried.doubt_all(ledger);
         for (queue, place) in ledger.tables.all_first_queued()? {
             self.matcher.set_first(&queue, Some(place));
         }
@@ -61,9 +65,27 @@ impl Dispatch {
     }
 
     pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) -> Result<()> {
+        if ledger
+            .tables
+            .summary
+            .holders
+            .keys()
+            .any(|holder| holder.node == *node)
+        {
+            self.untried.doubt_all(ledger);
+        }
         self.matcher.remove_node(node);
         self.stops.connect(ledger, node);
         self.attempts.connect(ledger, node)
+    }
+
+    /// Handles the end of a pause of this node.
+    pub(super) fn resume_after(&mut self, ledger: &Ledger<'_>, pause: Duration) {
+        self.serial.resume();
+        // The links may still seem to work, although the peers have given this node up.
+        if pause > ledger.peers.hold / 2 {
+            self.untried.doubt_all(ledger);
+        }
     }
 
     pub(super) fn disconnect(
@@ -74,6 +96,9 @@ impl Dispatch {
     ) -> Result<()> {
         self.matcher.remove_node(node);
         self.serial.disconnect(node);
+        if !has_left {
+            self.untried.doubt_named();
+        }
         let is_gone = |other: &NodeId| has_left && other == node;
         self.stops
             .advance(&mut self.serial, is_gone, Duration::ZERO, ledger.moment.now);
@@ -96,7 +121,12 @@ impl Dispatch {
             self.lose(ledger, (&node, id, number), hold)?;
         }
         while let Some((node, id, number)) = self.attempts.next_overdue(now) {
-            self.end_attempt(ledger, &node, id, number, &Outcome::Lost)?;
+            self.end_attempt(
+                ledger,
+                (&node, id, number),
+                &Outcome::Lost,
+                Remarks::default(),
+            )?;
         }
         Ok(())
     }
@@ -112,7 +142,12 @@ impl Dispatch {
             return Ok(());
         }
         let Some(wait) = ledger.tables.indexed_row(id)?.record.resume_wait() else {
-            return self.end_attempt(ledger, node, id, number, &Outcome::Lost);
+            return self.end_attempt(
+                ledger,
+                (node, id, number),
+                &Outcome::Lost,
+                Remarks::default(),
+            );
         };
         let until = ledger.moment.now + wait.saturating_sub(lost_for).max(ANNOUNCEMENT_WAIT);
         if let Some(worker) = self.attempts.suspend(node, id, until) {
@@ -225,6 +260,8 @@ impl Dispatch {
             return Err(StoreError::Damaged);
         };
         let mut new = old.clone();
+        new.record.notes.is_woken = false;
+        new.record.notes.progress = None;
         let status = &mut new.record.status;
         // The worker may decline the job.
         status.expires_ms = retention.expires_ms(&old.record);
@@ -242,6 +279,8 @@ impl Dispatch {
             attempt: status.attempt,
             spec: new.record.spec.clone(),
             task,
+            generation: old.record.generation(),
+            is_first: self.untried.has(ledger, &old.record),
         });
         new.record.set_mark(mark);
         match retries::runs_alone(&old.record) {
@@ -260,21 +299,14 @@ impl Dispatch {
         self.attempts.end_claim(node, &report);
         match report {
             Report::Joined(worker, profile) => self.matcher.add_worker(node, worker, profile),
-            Report::JoinedWithMark(worker, profile, mark) => {
-                let mark = Some(mark);
-                self.matcher
-                    .add_worker(node, worker, WorkerProfile { mark, ..profile });
-            }
+
             Report::Left(worker) => {
                 self.matcher.remove_worker(node, worker);
                 self.attempts.claim_worker(ledger, node, worker);
             }
             Report::Invite(worker) => self.matcher.invite(node, worker),
-            Report::Running(id, number, progress) => {
-                self.confirm(ledger, (node, id, number), progress, None)?
-            }
-            Report::RunningWithMark(id, number, progress, mark) => {
-                self.confirm(ledger, (node, id, number), progress, Some(mark))?
+            Report::Running(id, number, progress, mark) => {
+                self.confirm(ledger, (node, id, number), progress, mark)?
             }
             Report::Resumed(id, number, mark) => self.resume(ledger, (node, id, number), mark)?,
             Report::ResumedAndEnded(id, number, mark) => match ledger.tables.row(id)? {
@@ -290,18 +322,26 @@ impl Dispatch {
                 }
                 _ => {}
             },
-            Report::Ended(id, number, Outcome::Lost) => {
+            Report::Ended(id, number, Outcome::Lost, _) => {
                 self.stops.lose((node, id, number), None, ledger.moment.now);
                 self.lose(ledger, (node, id, number), Duration::ZERO)?;
             }
-            Report::Ended(id, number, outcome) => {
+            Report::Ended(id, number, mut outcome, remarks) => {
+                let is_other = |row: Row| row.record.generation() != remarks.generation;
+                if remarks.generation.is_some()
+                    && outcome.is_retained()
+                    && ledger.tables.row(id)?.is_some_and(is_other)
+                {
+                    // The worker has had another job with the same key.
+                    outcome = Outcome::Released;
+                }
                 self.stops.end(&mut self.serial, node, id, number);
                 let was_followed = self.attempts.number(node, id).is_some();
                 if let Outcome::Done(result) = &outcome {
                     self.take_attempt(node, id);
                     finish(ledger, node, id, number, result.clone())?;
                 } else {
-                    self.end_attempt(ledger, node, id, number, &outcome)?;
+                    self.end_attempt(ledger, (node, id, number), &outcome, remarks)?;
                 }
                 if outcome.is_retained()
                     && (was_followed || !self.attempts.pass_on(node, id, number))
@@ -412,10 +452,9 @@ impl Dispatch {
     fn end_attempt(
         &mut self,
         ledger: &mut Ledger<'_>,
-        node: &NodeId,
-        id: JobId,
-        number: u32,
+        (node, id, number): (&NodeId, JobId, u32),
         outcome: &Outcome,
+        remarks: Remarks,
     ) -> Result<()> {
         if self.attempts.number(node, id) != Some(number) {
             return Ok(());
@@ -432,7 +471,12 @@ impl Dispatch {
             _ => {}
         }
         let mut new = old.clone();
-        ledger.stats.retried += u64::from(retries::apply(ledger.time, &mut new.record, outcome));
+        ledger.stats.retried += u64::from(retries::apply(
+            ledger.time,
+            &mut new.record,
+            outcome,
+            remarks,
+        ));
         ledger.decide(Some(old), new)
     }
 
@@ -444,7 +488,8 @@ impl Dispatch {
     }
 
     pub(super) fn follow(&mut self, ledger: &mut Ledger<'_>, change: &Change) -> Result<()> {
-        self.serial.follow(change);
+        self.untried.follow(change);
+        self.serial.follow(&ledger.moment.accounts, change);
         self.follow_turns(ledger)?;
         match &change.old {
             Some(old) if old.is_in_queue() => {
@@ -524,7 +569,6 @@ impl Dispatch {
         self.matcher.workers_for(scope, topic)
     }
 
-    /// Whether this job would make more than `max` topics have queued jobs.
     /// Returns the number of topics with queued jobs, unless this job's topic is among them.
     pub(super) fn count_other_topics(&self, spec: &Spec) -> Option<usize> {
         (!self.matcher.has_topic(&spec.scope, &spec.topic)).then(|| self.matcher.topics())
@@ -549,6 +593,12 @@ fn finish(
         return Ok(());
     };
     let mut new = after_report(ledger, &old, JobState::Done, node, number);
+    new.record.notes.progress = None;
+    new.record.notes.payload = ledger
+        .tables
+        .content(id)?
+        .task()
+        .map(|task| Excerpt::of(&task.payload));
     ledger
         .tables
         .write_content(&mut new, Content::Result(result))?;

@@ -10,11 +10,11 @@ use tidings_bounds::accounts::Account;
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
-use self::key_search::{KeySearches, PEER_WAIT, receipt};
-use super::charges::Charges;
+use self::key_search::{Findings, KeySearches, PEER_WAIT, receipt};
+
 use super::dispatch::Dispatch;
-use super::ledger::Ledger;
-use super::retention::limits::Limits;
+use super::ledger::{Ledger, Origin};
+use super::retention::limits::{self, Limits};
 use super::schedules;
 use super::serial::KEYS_MAX;
 use super::step::{Phase, Reply, Submission};
@@ -23,7 +23,7 @@ use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
 use crate::features::jobs::placement::Event;
 use crate::features::jobs::protocol::{NewJob, Replication};
-use crate::features::jobs::record::{Content, Record};
+use crate::features::jobs::record::{Content, Record, Tombstone};
 use crate::features::jobs::status::Status;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
@@ -46,7 +46,7 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    pub(super) fn add(&mut self, ledger: &mut Ledger<'_>, submission: Submission) -> Result<()> {
+    pub(super) fn add(&mut self, ledger: &mut Ledger<'_>, submission: Submission) {
         let Submission {
             keyed_id,
             is_key_new,
@@ -54,7 +54,9 @@ impl Intake {
             ..
         } = submission;
         self.lines.entry(session).or_default().push_back(submission);
-        keyed_id.map_or(Ok(()), |id| self.searches.begin(ledger, id, is_key_new))
+        if let Some(id) = keyed_id {
+            self.searches.begin(ledger, id, is_key_new);
+        }
     }
 
     pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
@@ -78,9 +80,9 @@ impl Intake {
     ) -> Result<()> {
         match *message {
             Replication::Seek(id) => self.searches.answer(ledger, node, id)?,
-            Replication::Sought(id, found) => self.searches.record_answer(ledger, node, id, found),
-            Replication::Forget(tombstone) if tombstone.is_deletion => {
-                self.searches.record_deletion(ledger, tombstone)?
+            Replication::Sought(id, found, generations) => {
+                self.searches
+                    .record_answer(ledger, node, id, found, generations)
             }
             Replication::Hello(_) => self.to_check.extend(self.unconfirmed.keys()),
             Replication::Copied(id, ..) if self.unconfirmed.contains_key(&id) => {
@@ -115,7 +117,7 @@ impl Intake {
     pub(super) fn admit(
         &mut self,
         ledger: &mut Ledger<'_>,
-        limits: (&Limits, &mut Charges),
+        limits: &Limits,
         dispatch: &mut Dispatch,
         session: u64,
     ) -> Result<Option<JobId>> {
@@ -138,12 +140,21 @@ impl Intake {
         let is_under_way = !replies.is_empty();
         replies.push((reply, is_under_way));
         let is_serial = job.spec.serial().is_some();
+        let findings = self.searches.findings(ledger, id)?;
         let mut admitted = None;
         if is_under_way {
             // This submitter gets its receipt together with the first one.
-        } else if let Some(duplicate) = self.searches.found(ledger, id)? {
+        } else if let Some(duplicate) = findings.duplicate() {
             self.answer(ledger, id, &Ok(duplicate));
-        } else if let Some(refusal) = store(ledger, limits, dispatch, (order, id), job, &account)? {
+        } else if let Some(refusal) = store(
+            ledger,
+            limits,
+            dispatch,
+            (order, id),
+            job,
+            &account,
+            keyed_id.map(|_| findings),
+        )? {
             ledger.stats.refused += 1;
             self.answer(ledger, id, &Err(refusal));
         } else {
@@ -244,27 +255,34 @@ impl Intake {
     }
 }
 
-/// Stores a new job, or returns its refusal.
+/// Stores a new job, or returns its refusal. A job with a key or a name comes with the findings of its search.
 fn store(
     ledger: &mut Ledger<'_>,
-    (limits, charges): (&Limits, &mut Charges),
+    limits: &Limits,
     dispatch: &mut Dispatch,
     (order, id): (u64, JobId),
     job: NewJob,
     account: &Arc<Account>,
+    findings: Option<Findings>,
 ) -> Result<Option<JobError>> {
     let Ok(key_charge) = dispatch.serial.charge_key(&job.spec, account) else {
         return Ok(Some(JobError::TooManySerialKeys { max: KEYS_MAX }));
     };
-    let status = Status::new(
+    let mut status = Status::new(
         ledger.me.clone(),
         order.max(dispatch.serial.least_order(&job.spec)),
     );
-    let mut record = Record {
-        id,
-        spec: job.spec,
-        status,
-    };
+    // The job has to prevail over the copies of its predecessor, whatever the clocks say.
+    if let Some(forgotten) = findings.and_then(|findings| findings.forgotten) {
+        status.order = status.order.max(forgotten.order.saturating_add(1));
+        status.round = if id.is_schedule() { forgotten.round } else { 0 };
+    }
+    if let Some(deleted) = ledger.tables.row(id)? {
+        let tombstone = Tombstone::of(&deleted.record, true);
+        ledger.bury(deleted, tombstone)?;
+    }
+    let mut record = Record::new(id, job.spec, status);
+    record.notes.parent = job.parent;
     if id.is_schedule() {
         schedules::begin_round(ledger.time, &mut record.status);
         schedules::start(ledger.time, &mut record, job.task.schedule(), job.due);
@@ -274,7 +292,7 @@ fn store(
     let content = Content::Task(job.task);
     let bytes = Row::bytes_with(&record, content.bytes());
     let topics = dispatch.count_other_topics(&record.spec);
-    if let Some(refusal) = charges.check(ledger, account, (&record.spec, bytes), topics)? {
+    if let Some(refusal) = limits::check_account(ledger, account, bytes, topics) {
         return Ok(Some(refusal));
     }
     if let Some(refusal) = limits.make_room(ledger, bytes)? {
@@ -285,6 +303,11 @@ fn store(
     }
     ledger.tables.summary.last_order = order;
     ledger.stats.submitted += 1;
+    match findings {
+        None => ledger.created.push((id, Origin::Unnamed)),
+        Some(findings) if findings.is_incomplete || !ledger.moment.is_cluster_whole() => {}
+        Some(_) => ledger.created.push((id, Origin::Keyed)),
+    }
     let mut row = Row::new(record, true);
     ledger.tables.write_content(&mut row, content)?;
     ledger.decide(None, row).map(|()| None)

@@ -23,7 +23,7 @@ pub(super) struct LateResults {
 impl LateResults {
     pub(super) fn may_keep(&self, message: &JobMessage) -> bool {
         let bytes = match message {
-            JobMessage::Report(Report::Ended(_, _, Outcome::Done(result))) => result.len(),
+            JobMessage::Report(Report::Ended(_, _, Outcome::Done(result), _)) => result.len(),
             JobMessage::Replication(Replication::Copy(copy)) => match &copy.content {
                 None => 0,
                 Some(Content::Result(result)) => result.len(),

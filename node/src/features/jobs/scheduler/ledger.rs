@@ -6,12 +6,14 @@ use tidings_identity::NodeId;
 use tokio::time::Instant;
 use tracing::trace;
 
+use super::charges::Charges;
 use super::clock::Time;
 use super::peers::Peers;
 use super::step::{Effects, Moment};
 use crate::features::jobs::config::{DAY_MS, JobsConfig};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
+use crate::features::jobs::notes::Notes;
 use crate::features::jobs::placement::{self, Event, Kept, Knowledge, Plan, Presence, invariants};
 use crate::features::jobs::protocol::JobMessage;
 use crate::features::jobs::record::{Commit, Content, Record, Tombstone};
@@ -32,6 +34,7 @@ pub(crate) struct Ledger<'a> {
     pub(super) time: Time,
     pub(super) config: &'a JobsConfig,
     pub(super) peers: &'a mut Peers,
+    pub(super) charges: &'a mut Charges,
     pub(super) sealer: &'a Sealer,
     pub(super) stats: &'a mut JobStats,
     pub(super) effects: &'a mut Effects,
@@ -40,12 +43,23 @@ pub(crate) struct Ledger<'a> {
     pub(super) debts: Vec<(Holder, Debt)>,
     pub(super) twin_sources: Vec<(JobId, Holder)>,
     pub(super) orphans: Vec<JobId>,
+    /// The new jobs that certainly no other node has.
+    pub(super) created: Vec<(JobId, Origin)>,
 }
 
 /// A job before and after a change. A new job has no `old` row, and a forgotten one no `new` row.
 pub(super) struct Change {
     pub(super) old: Option<Row>,
     pub(super) new: Option<Row>,
+}
+
+/// Where the id of a job comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    Unnamed,
+    Keyed,
+    /// It is the run of a schedule.
+    Run,
 }
 
 /// Something that this store has to send to another holder.
@@ -82,7 +96,15 @@ impl Ledger<'_> {
     ) -> Result<()> {
         let plan = self.plan(old.as_ref(), &theirs, Event::Copy(from, &theirs.status));
         let spec = theirs.spec.clone();
+        let notes = theirs.notes.clone();
         let mut new = old.clone().unwrap_or_else(|| Row::new(theirs, false));
+        if matches!(&plan, Plan::Keep(kept) if kept.is_from_copy) {
+            // A node of release 0.5 sends no notes.
+            new.record.notes = Notes {
+                parent: notes.parent.or(new.record.notes.parent),
+                ..notes
+            };
+        }
         if let (Plan::Keep(kept), Some(content)) = (&plan, content)
             && kept.is_from_copy
         {
@@ -92,6 +114,26 @@ impl Ledger<'_> {
             self.tables.write_content(&mut new, content)?;
         }
         self.carry_out(old, new, plan)
+    }
+
+    /// Stores a job in place of an earlier one with the same key, whose holders then get it too.
+    pub(super) fn succeed(
+        &mut self,
+        earlier: Row,
+        from: &Holder,
+        later: Record,
+        content: Option<Content>,
+    ) -> Result<()> {
+        let id = later.id;
+        let holders = earlier.record.status.holders.clone();
+        self.write(Some(earlier), None)?;
+        self.merge(None, from, later, content)?;
+        for holder in &holders {
+            if !matches!(self.presence(holder), Presence::Here | Presence::Replaced) {
+                self.reconcile(self.tables.indexed_row(id)?, Event::Share(holder))?;
+            }
+        }
+        Ok(())
     }
 
     /// Forgets a job that has ended. A schedule is configuration, so it stays until a user deletes it.
@@ -192,18 +234,19 @@ impl Ledger<'_> {
     /// Stores a row, and tells no other holder.
     pub(super) fn save(&mut self, old: Option<Row>, mut new: Row) -> Result<()> {
         new.due_ms = self.timer_ms(old.as_ref(), &new);
-        self.limit_error(&mut new.record.status);
+        self.limit_texts(&mut new.record);
         self.write(old, Some(new))
     }
 
-    /// Unfinished jobs cannot be evicted, so their errors must not take the store far beyond its limits.
-    fn limit_error(&self, status: &mut Status) {
-        if let Some(error) = &mut status.error
-            && !status.state.has_ended()
-            && (self.stats.is_store_failing
-                || self.tables.summary.open.bytes > self.bytes_max().1 as u64)
-        {
-            error.truncate(error.floor_char_boundary(SHORT_ERROR_BYTES));
+    /// Unfinished jobs cannot be evicted, so their texts must not take the store far beyond its limits.
+    fn limit_texts(&self, Record { status, notes, .. }: &mut Record) {
+        let is_open = !status.state.has_ended();
+        let is_over_limit = is_open && self.tables.summary.open.bytes > self.bytes_max().1 as u64;
+        if self.stats.is_store_failing || is_over_limit {
+            notes.drop_texts();
+            if let Some(error) = status.error.as_mut().filter(|_| is_open) {
+                error.truncate(error.floor_char_boundary(SHORT_ERROR_BYTES));
+            }
         }
     }
 
@@ -225,6 +268,8 @@ impl Ledger<'_> {
         }
         self.effects.commits = true;
         self.tables.write(old.as_ref(), new.as_ref())?;
+        self.charges
+            .follow(&self.moment.accounts, old.as_ref(), new.as_ref());
         if let Some(old) = &old {
             let holders = new
                 .as_ref()

@@ -195,8 +195,8 @@ impl Replicator {
                 self.commit_by
                     .get_or_insert(ledger.moment.now + COMMIT_DELAY);
             }
-            (Replication::Forget(tombstone), Some(outbox)) => {
-                merge::apply_tombstone(ledger, &outbox.holder, tombstone)?;
+            (Replication::Forget(tombstone), Some(_)) => {
+                merge::apply_tombstone(ledger, tombstone)?;
                 ledger.send(node, Replication::Forgotten(tombstone));
             }
             (Replication::Forgotten(tombstone), Some(outbox)) => {

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::ledger::{Change, Ledger};
+use super::ledger::{Change, Ledger, Origin};
 use super::retention::limits::Limits;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
@@ -102,16 +102,13 @@ pub(super) fn create(
     status
         .holders
         .retain(|holder| !ledger.presence(holder).is_gone());
-    let mut run = Row::new(
-        Record {
-            id,
-            spec: schedule.spec.clone(),
-            status,
-        },
-        true,
-    );
+    let mut run = Row::new(Record::new(id, schedule.spec.clone(), status), true);
     ledger.time.requeue(&mut run.record, None);
     ledger.tables.write_content(&mut run, content)?;
+    // A holder that is gone may have taken the schedule over.
+    if run.record.status.holders == schedule.status.holders {
+        ledger.created.push((id, Origin::Run));
+    }
     ledger.decide(None, run).map(|()| Some(id))
 }
 

@@ -17,7 +17,7 @@ mod rounds;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use tidings_bounds::accounts::{Account, Capacity, Charge, Refusal, Resource};
+use tidings_bounds::accounts::{Account, Accounts, Capacity, Charge, Refusal, Resource};
 use tidings_identity::{Incarnation, NodeId};
 
 use self::line::Line;
@@ -25,6 +25,7 @@ use self::newcomers::Newcomers;
 use self::rounds::Rounds;
 use super::ledger::{Change, Ledger};
 use super::step::{BATCH_MAX, Output};
+use crate::core::access::user::owner_named;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::protocol::{Head, Replication};
 use crate::features::jobs::record::{LineId, Record, Spec};
@@ -71,16 +72,19 @@ impl Serial {
         let mut sweep = Sweep::open();
         while ledger.tables.summary.serial_jobs > 0 && !sweep.is_complete() {
             for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {
-                self.follow(&Change {
-                    old: None,
-                    new: Some(row),
-                });
+                self.follow(
+                    &ledger.moment.accounts,
+                    &Change {
+                        old: None,
+                        new: Some(row),
+                    },
+                );
             }
         }
         Ok(())
     }
 
-    pub(super) fn follow(&mut self, change: &Change) {
+    pub(super) fn follow(&mut self, accounts: &Arc<Accounts>, change: &Change) {
         let Some(id) = change
             .new
             .as_ref()
@@ -98,6 +102,18 @@ impl Serial {
         };
         let line = self.lines.entry(id).or_default();
         line.change(old, new, || self.rounds.request());
+        // The key has come back with a restart, a retry or a takeover.
+        if line.charge.is_none()
+            && let Some(identity) = new
+                .filter(|row| row.is_owned)
+                .and_then(|row| row.record.spec.identity())
+        {
+            line.charge = Some(
+                accounts
+                    .open(owner_named(identity))
+                    .charge_unchecked(Resource::SerialKeys, 1),
+            );
+        }
         if line.turn.as_ref().is_some_and(|(_, place)| place.1 == job)
             && !new.is_some_and(Row::is_queued)
         {

@@ -77,6 +77,13 @@ pub(crate) struct Moment {
     pub(crate) accounts: Arc<Accounts>,
 }
 
+impl Moment {
+    /// Whether this node reaches all nodes that it knows of.
+    pub(super) fn is_cluster_whole(&self) -> bool {
+        !self.misses_node && !self.is_in_minority && !self.awaits_links
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
     Staying,

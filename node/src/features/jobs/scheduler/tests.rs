@@ -78,6 +78,7 @@ fn job_of(agent: &str, topic: &str) -> NewJob {
             seal: None,
         },
         due: None,
+        parent: None,
     }
 }
 
@@ -334,7 +335,7 @@ impl Cluster {
         let (offer, _) = self.offers.remove(0);
         self.tell(
             node,
-            JobMessage::Report(Report::Ended(offer.id, offer.attempt, outcome)),
+            JobMessage::Report(Report::ended(offer.id, offer.attempt, outcome)),
         );
         offer
     }

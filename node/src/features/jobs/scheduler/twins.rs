@@ -104,7 +104,7 @@ impl Twins {
                     self.suspects.remove(&id);
                 }
             }
-            Replication::Sought(id, Some(_))
+            Replication::Sought(id, Some(_), _)
                 if id.is_schedule() || self.suspects.contains_key(&id) =>
             {
                 if let Some(row) = ledger.tables.row(id)?

@@ -3,6 +3,8 @@
 //! Each step appends the jobs that it has changed, many to a row. The last entry of a job counts. An
 //! entry without a record says that the job is no longer recent, and is followed by the job's id. Rows
 //! are removed from the front only, so such an entry outlives those that it cancels.
+//!
+//! The notes of a job precede its entry, as the content of an entry without a record. Release 0.5 ignores that.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +12,11 @@ use redb::ReadableTable;
 
 use super::error::{Result, StoreError};
 use super::recent::RecentJob;
-use super::tables::Tables;
-use crate::core::questions::encode_into;
+use super::tables::{Tables, read};
+use crate::core::questions::{encode, encode_into};
 use crate::features::jobs::id::JobId;
+use crate::features::jobs::notes::Notes;
+use crate::features::jobs::record::Content;
 
 impl Tables<'_> {
     /// Appends the changes since the last call.
@@ -24,7 +28,27 @@ impl Tables<'_> {
             let mut job = recent.jobs.get_mut(&id);
             match &job {
                 Some(job) if !job.is_changed => continue,
-                Some(job) if job.row.is_some() => encode_into(job, &mut entries),
+                Some(job) if job.row.is_some() => {
+                    if let Some(notes) = job
+                        .row
+                        .as_ref()
+                        .map(|row| &row.record.notes)
+                        .filter(|notes| !notes.is_empty())
+                    {
+                        let content = Some(Content::Result(encode(notes)));
+                        encode_into(
+                            &(
+                                RecentJob {
+                                    content,
+                                    ..RecentJob::default()
+                                },
+                                id,
+                            ),
+                            &mut entries,
+                        );
+                    }
+                    encode_into(job, &mut entries);
+                }
                 _ => encode_into(&(RecentJob::default(), id), &mut entries),
             }
             if before > 0 && entries.len() > ROW_BYTES {
@@ -73,12 +97,18 @@ pub(super) fn replay(
     mut entries: &[u8],
     jobs: &mut BTreeMap<JobId, RecentJob>,
 ) -> Result<()> {
+    let mut notes = Notes::default();
     while !entries.is_empty() {
-        let job: RecentJob = take(&mut entries)?;
-        match job.row.as_ref().map(|row| row.record.id) {
-            Some(id) => jobs.insert(id, RecentJob { key, ..job }),
-            None => jobs.remove(&take::<JobId>(&mut entries)?),
-        };
+        let mut job: RecentJob = take(&mut entries)?;
+        if let Some(row) = &mut job.row {
+            row.record.notes = std::mem::take(&mut notes);
+            jobs.insert(row.record.id, RecentJob { key, ..job });
+            continue;
+        }
+        jobs.remove(&take::<JobId>(&mut entries)?);
+        if let Some(Content::Result(encoded)) = job.content {
+            notes = read(&encoded)?;
+        }
     }
     Ok(())
 }

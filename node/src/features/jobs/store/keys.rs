@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use tidings_membership::{Pattern, Scope, Topic};
 
 use super::summary::Row;
-use crate::features::jobs::id::JobId;
+use crate::features::jobs::id::{JobId, fingerprint};
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::record::{Record, Spec};
 
@@ -108,6 +108,26 @@ impl Record {
     pub(crate) fn list_key(&self) -> Vec<u8> {
         [&[self.status.state as u8], &with_place(self, &[])[..]].concat()
     }
+}
+
+/// The beginning of the keys in the index of labels: the fingerprint of a parent or a serial key.
+pub(super) fn label(parent: Option<JobId>, serial: Option<&str>) -> Option<[u8; 16]> {
+    let label = parent
+        .map(|id| id.0)
+        .or_else(|| Some(fingerprint(serial?.as_bytes())));
+    label.map(u128::to_be_bytes)
+}
+
+/// The keys in the index of labels: a label, and the key in the list.
+pub(super) fn labelled(record: &Record) -> impl Iterator<Item = Vec<u8>> {
+    let labels = [
+        label(record.notes.parent, None),
+        label(None, record.spec.serial()),
+    ];
+    labels
+        .into_iter()
+        .flatten()
+        .map(|label| [&label[..], &record.list_key()].concat())
 }
 
 /// The key in the queue: scope, topic, submitter and place.

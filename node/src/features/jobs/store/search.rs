@@ -48,7 +48,7 @@ impl Sweep {
             && let [state, later @ ..] = self.states
         {
             let prefix = [*state as u8];
-            let key = tables.list_key_after(self.after.as_deref().unwrap_or(&prefix))?;
+            let key = tables.list_key_after(None, self.after.as_deref().unwrap_or(&prefix))?;
             self.after = key.filter(|key| key.starts_with(&prefix));
             match &self.after {
                 Some(key) => {
@@ -66,6 +66,8 @@ impl Tables<'_> {
     pub(crate) fn list(&mut self, listing: &Listing) -> Result<(Vec<Row>, Option<Vec<u8>>)> {
         self.settle_all_but(0)?;
         let pattern = listing.pattern.as_ref();
+        let selection = &listing.selection;
+        let label = keys::label(selection.parent, selection.serial.as_deref());
         let mut rows = Vec::new();
         let mut steps = 0;
         let states = JobState::ALL.into_iter();
@@ -73,13 +75,15 @@ impl Tables<'_> {
             let with_state = |key: Vec<u8>| [vec![state as u8], key].concat();
             let prefix = with_state(keys::matching(&listing.scope, pattern));
             let mut after = listing.after.clone().max(prefix.clone());
-            while let Some(key) = self.list_key_after(&after)?
+            while let Some(key) = self.list_key_after(label, &after)?
                 && key.starts_with(&prefix)
             {
                 let (scope, topic, rest) = keys::parse(&key[1..]).ok_or(StoreError::Damaged)?;
                 if pattern.is_none_or(|pattern| pattern.matches(&topic)) {
                     let (_, id) = keys::place(rest).ok_or(StoreError::Damaged)?;
-                    rows.push(self.indexed_row(id)?);
+                    rows.extend(
+                        Some(self.indexed_row(id)?).filter(|row| selection.includes(&row.record)),
+                    );
                     after = key;
                 } else {
                     after = with_state(keys::after_topic(&scope, &topic));
@@ -93,14 +97,16 @@ impl Tables<'_> {
         Ok((rows, None))
     }
 
-    fn list_key_after(&self, after: &[u8]) -> Result<Option<Vec<u8>>> {
-        let mut keys = self
-            .list
-            .range((Bound::Excluded(after), Bound::Unbounded))?;
-        Ok(keys
-            .next()
-            .transpose()?
-            .map(|(key, _)| key.value().to_vec()))
+    /// Returns the next key in the list of all jobs, or of those with a label.
+    fn list_key_after(&self, label: Option<[u8; 16]>, after: &[u8]) -> Result<Option<Vec<u8>>> {
+        let (table, prefix) = match &label {
+            Some(label) => (&self.labels, &label[..]),
+            None => (&self.list, &[][..]),
+        };
+        let after = [prefix, after].concat();
+        let mut keys = table.range((Bound::Excluded(&*after), Bound::Unbounded))?;
+        let next = keys.next().transpose()?;
+        Ok(next.and_then(|(key, _)| Some(key.value().strip_prefix(prefix)?.to_vec())))
     }
 
     /// Returns the counts of the matching topics, and the first topic that is left out, if any.

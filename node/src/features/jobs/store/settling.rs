@@ -54,7 +54,8 @@ impl Tables<'_> {
     }
 
     fn settle_all(&mut self, ids: Vec<JobId>) -> Result<()> {
-        let (mut rows, mut contents) = (Vec::new(), Vec::new());
+        let (mut rows, mut contents, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut labels = Vec::new();
         let (mut list, mut queue, mut timers) = (Vec::new(), Vec::new(), Vec::new());
         for id in ids {
             let Some(job) = self.recent.remove(id) else {
@@ -62,6 +63,9 @@ impl Tables<'_> {
             };
             let Some(row) = &job.row else { continue };
             rows.push((id.0, encoded(row)));
+            if !row.record.notes.is_empty() {
+                notes.push((id.0, encoded(&row.record.notes)));
+            }
             // redb merges pages after a removal, but not after a value has become smaller.
             if job.has_old_content {
                 self.contents.remove(id.0)?;
@@ -75,17 +79,27 @@ impl Tables<'_> {
                 self.outbox.insert((*store, id.0), lacks_content)?;
             }
             list.push(row.record.list_key());
+            labels.extend(keys::labelled(&row.record));
             queue.extend(keys::queued(row));
             timers.push((keys::timer(row), ()));
             self.count_topic(row, 1);
+            self.count_load(row, 1);
         }
-        for (table, values) in [(&mut self.rows, &rows), (&mut self.contents, &contents)] {
+        for (table, values) in [
+            (&mut self.rows, &rows),
+            (&mut self.contents, &contents),
+            (&mut self.notes, &notes),
+        ] {
             insert_all(
                 table,
                 values.iter().map(|(id, value)| (*id, &value[..])).collect(),
             )?;
         }
-        for (table, keys) in [(&mut self.list, &list), (&mut self.queue, &queue)] {
+        for (table, keys) in [
+            (&mut self.list, &list),
+            (&mut self.labels, &labels),
+            (&mut self.queue, &queue),
+        ] {
             insert_all(table, keys.iter().map(|key| (&key[..], ())).collect())?;
         }
         insert_all(&mut self.timers, timers)
@@ -116,11 +130,18 @@ impl Tables<'_> {
                 .extend(owed.map(|lacks_content| (holder.store, lacks_content.value())));
         }
         self.list.remove(&*row.record.list_key())?;
+        for key in keys::labelled(&row.record) {
+            self.labels.remove(&*key)?;
+        }
+        if !row.record.notes.is_empty() {
+            self.notes.remove(row.record.id.0)?;
+        }
         self.timers.remove(keys::timer(&row))?;
         if row.is_in_queue() {
             self.queue.remove(&*keys::queue(&row.record))?;
         }
         self.count_topic(&row, -1);
+        self.count_load(&row, -1);
         job.row = Some(row);
         Ok(job)
     }

@@ -17,7 +17,7 @@ pub(crate) struct Row {
     pub(crate) is_owned: bool,
     /// When the scheduler has to look at the job again, in milliseconds since the Unix epoch.
     pub(crate) due_ms: u64,
-    /// The bytes that the job counts for in the limits, apart from its error.
+    /// The bytes that the job counts for in the limits, apart from its error and its notes.
     pub(crate) bytes: u64,
     /// The fingerprint of the certificates in the seal of its task.
     pub(super) chain: Option<u128>,
@@ -85,8 +85,10 @@ impl Row {
         }
     }
 
-    pub(super) fn error_bytes(&self) -> u64 {
-        self.record.status.error.as_ref().map_or(0, String::len) as u64
+    /// Returns all bytes that the job counts for in the limits.
+    pub(crate) fn all_bytes(&self) -> u64 {
+        let error_bytes = self.record.status.error.as_ref().map_or(0, String::len);
+        self.bytes + (error_bytes + self.record.notes.bytes()) as u64
     }
 
     /// Returns the bytes that a job with so large a content counts for. Indexes repeat its topic.
@@ -205,12 +207,13 @@ impl Summary {
 }
 
 impl Load {
-    fn count(&mut self, row: &Row, sign: i64) {
-        add(&mut self.jobs, sign);
-        add(
-            &mut self.bytes,
-            sign * (row.bytes + row.error_bytes()) as i64,
-        );
+    pub(crate) fn add(&mut self, jobs: i64, bytes: i64) {
+        add(&mut self.jobs, jobs);
+        add(&mut self.bytes, bytes);
+    }
+
+    pub(super) fn count(&mut self, row: &Row, sign: i64) {
+        self.add(sign, sign * row.all_bytes() as i64);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads and writes the rows of the store, within its open transaction.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
@@ -30,10 +31,14 @@ pub(crate) struct Tables<'a> {
     pub(super) rows: Table<'a, u128, Blob>,
     /// The [`Content`] of each job, apart from its row, which changes more often.
     pub(super) contents: Table<'a, u128, Blob>,
+    /// The notes of the settled jobs that have any.
+    pub(super) notes: Table<'a, u128, Blob>,
     /// The certificates in seals, by fingerprint. Many tasks share them.
     chains: Table<'a, u128, Blob>,
     /// All jobs, in the order of lists.
     pub(super) list: Table<'a, Blob, ()>,
+    /// The jobs with each serial key and each parent, in the same order.
+    pub(super) labels: Table<'a, Blob, ()>,
     /// The jobs that may go to a worker now.
     pub(super) queue: Table<'a, Blob, ()>,
     pub(super) timers: Table<'a, (u8, u64, u128), ()>,
@@ -43,6 +48,9 @@ pub(crate) struct Tables<'a> {
     pub(super) counts: Table<'a, Blob, Blob>,
     /// The changes of `counts` that are not written yet.
     count_changes: BTreeMap<(Vec<u8>, JobState), i64>,
+    /// The [totals](super::loads) of each identity, and their changes that are not written yet.
+    pub(super) loads: Table<'a, Blob, Blob>,
+    pub(super) load_changes: BTreeMap<(String, bool), [i64; 2]>,
     pub(crate) tombstones: Tombstones<'a>,
     pub(crate) summary: &'a mut Summary,
 }
@@ -66,6 +74,10 @@ impl<'a> Tables<'a> {
             outbox: transaction.open_table(TableDefinition::new("outbox"))?,
             counts: transaction.open_table(TableDefinition::new("counts"))?,
             count_changes: BTreeMap::new(),
+            notes: transaction.open_table(TableDefinition::new("notes"))?,
+            labels: transaction.open_table(TableDefinition::new("labels"))?,
+            loads: transaction.open_table(TableDefinition::new("loads"))?,
+            load_changes: BTreeMap::new(),
             tombstones: Tombstones::open(transaction)?,
             summary,
         })
@@ -75,6 +87,7 @@ impl<'a> Tables<'a> {
         self.settle_excess()?;
         self.write_journal()?;
         self.write_counts()?;
+        self.write_loads()?;
         for (chain, _) in self.summary.chains.extract_if(.., |_, tasks| *tasks == 0) {
             self.chains.remove(chain)?;
         }
@@ -85,10 +98,14 @@ impl<'a> Tables<'a> {
         if let Some(job) = self.recent.jobs.get(&id) {
             return Ok(job.row.clone());
         }
-        self.rows
-            .get(id.0)?
-            .map(|row| read(row.value()))
-            .transpose()
+        let Some(stored) = self.rows.get(id.0)? else {
+            return Ok(None);
+        };
+        let mut row: Row = read(stored.value())?;
+        if let Some(notes) = self.notes.get(id.0)? {
+            row.record.notes = read(notes.value())?;
+        }
+        Ok(Some(row))
     }
 
     /// Returns a row that an index names.
@@ -103,7 +120,7 @@ impl<'a> Tables<'a> {
             .rows
             .range(schedule.run_at(0).0..=schedule.run_at(u64::MAX).0)?;
         runs.next_back()
-            .map(|entry| read(entry?.1.value()))
+            .map(|entry| self.indexed_row(JobId(entry?.0.value())))
             .transpose()
     }
 
@@ -256,6 +273,25 @@ impl<'a> Tables<'a> {
         }
         self.settle_all_but(0)?;
         self.due(timer, NEVER_MS - 1, count)
+    }
+
+    /// Returns the timer and the id of the ended job that is forgotten first, or next after this one.
+    pub(crate) fn next_ended(&mut self, after: Option<Place>) -> Result<Option<Place>> {
+        let purge = Timer::Purge as u8;
+        let start = after.map_or(Bound::Included((purge, 0, 0)), |(due_ms, id)| {
+            Bound::Excluded((purge, due_ms, id.0))
+        });
+        let first = self
+            .timers
+            .range((start, Bound::Excluded((purge, NEVER_MS, 0))))?
+            .next()
+            .transpose()?;
+        let first = first.map(|(key, _)| key.value());
+        if first.is_none() && !self.recent.jobs.is_empty() {
+            self.settle_all_but(0)?;
+            return self.next_ended(after);
+        }
+        Ok(first.map(|(_, due_ms, id)| (due_ms, JobId(id))))
     }
 
     /// Returns whether another store lacks the content of a job; none if it has confirmed the record.

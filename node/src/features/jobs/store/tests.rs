@@ -35,7 +35,7 @@ pub(super) fn row(id: JobId, state: JobState, version: u64) -> Row {
         version,
         ..Status::new(owner, 1)
     };
-    Row::new(Record { id, spec, status }, true)
+    Row::new(Record::new(id, spec, status), true)
 }
 
 fn open(dir: &Path) -> Result<Store> {

@@ -36,6 +36,22 @@ impl<'a> Tombstones<'a> {
             .transpose()
     }
 
+    /// Returns the tombstone of the latest job with this id, for whichever store it is.
+    pub(crate) fn latest(&self, id: JobId) -> Result<Option<Tombstone>> {
+        let mut tombstones = Vec::new();
+        let mut next = Some(0);
+        while let Some(from) = next
+            && let Some((key, _)) = self.by_store.range((from, 0)..)?.next().transpose()?
+        {
+            let (store, _) = key.value();
+            tombstones.extend(self.get(store, id)?);
+            next = store.checked_add(1);
+        }
+        Ok(tombstones
+            .into_iter()
+            .max_by_key(|tombstone| tombstone.order))
+    }
+
     /// Returns up to `count` of the tombstones for a store.
     pub(crate) fn owed(&self, store: u64, count: usize) -> Result<Vec<Tombstone>> {
         let owed = self

@@ -90,6 +90,10 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .query::<SubmitQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
     .parameter::<String>("Tidings-Key", "Like `key`, which takes precedence.")
+    .parameter::<String>(
+        "Tidings-Parent",
+        "The id of the job whose worker submits this one.",
+    )
     .parameter::<String>("Tidings-Serial", "Like `serial`, which takes precedence.")
     .parameter::<Count<1, 2>>("Tidings-Copies", "Like `copies`, which takes precedence.")
     .parameter::<Count<1, 1_000>>(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use axum::response::sse::Event;
 use futures::future::BoxFuture;
@@ -24,6 +24,7 @@ use super::body;
 use super::events::{self, HEARTBEAT, event};
 use crate::api::JobErrorAnswer;
 use crate::common::caller::Caller;
+use crate::common::job_options::{TRACEBACK, with_traceback};
 use crate::common::route::{ErrorBody, Route};
 use crate::http::attempts::WorkerAttempts;
 use crate::http::error::Error;
@@ -80,7 +81,7 @@ struct WorkingEvent {
     slots: usize,
 }
 
-/// A job for this worker: a message with three more fields.
+/// A job for this worker: a message with further fields.
 #[derive(Serialize, JsonSchema)]
 struct JobEvent {
     #[serde(flatten)]
@@ -88,6 +89,8 @@ struct JobEvent {
     id: JobId,
     /// The number of this delivery, from 1.
     attempt: u32,
+    /// Whether a worker may have begun the job before, or even finished it.
+    redelivered: bool,
     /// Names this attempt in `/v1/attempts`.
     token: String,
 }
@@ -142,6 +145,10 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "`done` finishes the job. `fail` fails the attempt. `reject` fails the job without a \
          retry. `release` gives the job back without a failure. `progress` extends its \
          deadline. `retry` gives it back for the time in `after`.",
+    )
+    .parameter::<String>(
+        TRACEBACK,
+        "For `fail` and `reject`: where the error happened, as a JSON string or as one line.",
     )
     .takes_bytes(
         "The result for `done`. For `fail`, `reject` and `progress`, a text of which the \
@@ -206,6 +213,7 @@ async fn report(
     caller: Caller,
     Path((token, report)): Path<(String, Report)>,
     Query(ReportQuery { after }): Query<ReportQuery>,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<StatusCode, Error> {
     if after.is_some() != matches!(report, Report::Retry) {
@@ -221,11 +229,17 @@ async fn report(
     drop(session);
     let (content, _held) = body::read(&connection, held, body, bytes_max).await?;
     let text = || String::from_utf8_lossy(&content);
+    let traceback = headers
+        .get(TRACEBACK)
+        .map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let traced = |job| with_traceback(job, traceback.as_deref());
     let reported = match report {
         Report::Progress => attempts.progress(&token, &text()),
         Report::Done => attempts.remove(&token).map(|job| job.done(content)),
-        Report::Fail => attempts.remove(&token).map(|job| job.fail(&text())),
-        Report::Reject => attempts.remove(&token).map(|job| job.reject(&text())),
+        Report::Fail => attempts.remove(&token).map(|job| traced(job).fail(&text())),
+        Report::Reject => attempts
+            .remove(&token)
+            .map(|job| traced(job).reject(&text())),
         Report::Release => attempts.remove(&token).map(Job::release),
         Report::Retry => attempts.remove(&token).map(|job| job.retry_after(delay)),
     };
@@ -259,6 +273,7 @@ impl WorkerEvents {
 
     fn deliver(&mut self, mut job: Job) -> Event {
         let (id, attempt) = (job.id(), job.attempt());
+        let redelivered = job.is_redelivered();
         let message = MessageResult::new(job.message());
         drop(job.take_payload());
         let stopped = job.stopped();
@@ -267,6 +282,7 @@ impl WorkerEvents {
             message,
             id,
             attempt,
+            redelivered,
             token: token.clone()
         });
         let stop = stopped.map(move |reason| {

@@ -68,3 +68,6 @@ export const JOB_ACTIONS = {
   retry: { verb: "Retry", past: "Retried", states: ["failed", "expired", "cancelled"] },
   delete: { verb: "Delete", past: "Deleted", states: Object.keys(JOB_STATES) },
 };
+
+/** Ids begin with the order of submission, so their ends differ most. Those of schedules end in zeros. */
+export const shortJobId = (job) => (job.schedule ? `${job.id.slice(0, 8)}…` : `…${job.id.slice(-8)}`);

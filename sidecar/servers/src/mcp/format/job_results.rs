@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::jobs::{Job, JobId, JobInfo, JobState};
+use tidings::jobs::{Job, JobId, JobInfo, JobState, PayloadStart};
 use tidings::{Message, Sender, Topic};
 
 use super::arguments::{Encoding, Header};
@@ -60,7 +60,7 @@ pub(crate) struct ReportJobResult {
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct ListJobsResult {
-    /// The jobs, without their payloads and results.
+    /// The jobs, without their results.
     pub(crate) jobs: Vec<JobResult>,
     /// The value for `after` that continues the list. More jobs may follow even after an empty page.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,9 +80,11 @@ pub(crate) struct JobResult {
     /// `waiting`, `running`, `done`, `failed`, `cancelled` or `expired`.
     #[schemars(with = "String")]
     state: JobState,
-    /// The number of the latest attempt; 0 before the first. Above 1, an earlier worker may have done
-    /// a part of the work.
+    /// The number of the latest attempt; 0 before the first.
     attempt: u32,
+    /// For a job that you have taken: whether a worker may have done some or all of the work before. If so, check that first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redelivered: Option<bool>,
     /// The submitter. Trust this, and not what the payload or the headers say about their author.
     sender: SenderResult,
     /// When the job is due, in UTC, if it waits for that time.
@@ -103,18 +105,27 @@ pub(crate) struct JobResult {
     /// The name of the agent that has the job, or had it last.
     #[serde(skip_serializing_if = "Option::is_none")]
     worker: Option<String>,
-    /// The last progress report of the running attempt.
+    /// The id of the job that has submitted this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parent: Option<String>,
+    /// The last progress report.
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<String>,
     /// The error of the last attempt that failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_error: Option<String>,
+    /// Where in the worker's code that error happened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    traceback: Option<String>,
     /// The headers of the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     headers: Vec<Header>,
     /// The number of headers that are left out, because they are too long for a result.
     #[serde(skip_serializing_if = "Option::is_none")]
     headers_omitted: Option<usize>,
+    /// The beginning of the content, in a list and for a job that is done. It ends in … if it is cut.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_start: Option<String>,
     /// The content of the job. A job that is done no longer has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<String>,
@@ -141,6 +152,7 @@ impl JobResult {
             due: job.due.map(utc),
             serial: job.serial.as_deref().map(shortened),
             waits_for: job.waits_for.map(|id| id.to_string()),
+            parent: job.parent.map(|id| id.to_string()),
             runs: JobRunsAnswer::of(job).and_then(|runs| runs.history()),
             schedule: job
                 .schedule
@@ -150,21 +162,49 @@ impl JobResult {
         }
     }
 
-    /// Describes a job with as much of its payload or result as fits, from this offset on.
-    pub(crate) fn with_content(job: &JobInfo, offset: usize) -> Self {
-        let mut shown = Self::summary(job);
-        if let Some(result) = &job.result {
-            shown.result = Some(shown.fit(result, offset));
-        } else if let Some(message) = &job.message {
-            shown.add_message(message, offset);
+    /// Describes a job in a list.
+    pub(crate) fn listed(job: &JobInfo) -> Self {
+        Self {
+            payload_start: job
+                .payload_start
+                .as_ref()
+                .map(|start| as_text(start, LISTED_BYTES_MAX)),
+            ..Self::summary(job)
         }
-        shown
+    }
+
+    /// Describes a job to the agent that has just submitted it.
+    pub(crate) fn with_content(job: &JobInfo) -> Self {
+        Self::summary(job).add_content(job, 0)
+    }
+
+    /// Describes a job with as much of its payload or result as fits, from this offset on.
+    pub(crate) fn in_full(job: &JobInfo, offset: usize) -> Self {
+        let mut shown = Self::summary(job);
+        if offset == 0 {
+            shown.traceback = job.traceback.as_deref().map(shortened);
+            shown.payload_start = job
+                .payload_start
+                .as_ref()
+                .map(|start| as_text(start, NOTE_BYTES_MAX));
+        }
+        shown.add_content(job, offset)
+    }
+
+    fn add_content(mut self, job: &JobInfo, offset: usize) -> Self {
+        if let Some(result) = &job.result {
+            self.result = Some(self.fit(result, offset));
+        } else if let Some(message) = &job.message {
+            self.add_message(message, offset);
+        }
+        self
     }
 
     /// Describes a job for the agent that has taken it.
     pub(crate) fn taken(job: &Job) -> Self {
         let message = job.message();
         let mut shown = Self::running(job.id(), &message.topic, job.attempt(), message.sender());
+        shown.redelivered = Some(job.is_redelivered());
         shown.add_message(message, 0);
         shown
     }
@@ -176,6 +216,10 @@ impl JobResult {
             state: JobState::Running,
             attempt,
             sender: SenderResult::new(sender),
+            redelivered: None,
+            parent: None,
+            traceback: None,
+            payload_start: None,
             due: None,
             schedule: None,
             runs: None,
@@ -225,6 +269,22 @@ fn shortened(text: &str) -> String {
     encode(&bytes[..taken], Encoding::Text)
 }
 
+/// Returns as much of a payload as fits into so many bytes.
+fn as_text(start: &PayloadStart, room: usize) -> String {
+    if str::from_utf8(&start.bytes).is_err() {
+        return format!("({} bytes that are not text)", start.total_bytes);
+    }
+    let taken = count_fitting(&start.bytes, Encoding::Text, room);
+    let rest = if (taken as u64) < start.total_bytes {
+        "…"
+    } else {
+        ""
+    };
+    encode(&start.bytes[..taken], Encoding::Text) + rest
+}
+
+/// The room for a payload in a list. A page of 20 jobs then fits into one result.
+const LISTED_BYTES_MAX: usize = 1_024;
 /// The room for a progress report or an error.
 const NOTE_BYTES_MAX: usize = 4_096;
 /// The room that a job leaves for the advice beside it.

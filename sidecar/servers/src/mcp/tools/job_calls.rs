@@ -68,7 +68,7 @@ impl Call<'_> {
         let job = job.await.ok().and_then(Result::ok);
         match job.filter(|job| job.state.has_ended()) {
             Some(job) => {
-                result.job = Some(JobResult::with_content(&job, 0));
+                result.job = Some(JobResult::with_content(&job));
                 result.hint = None;
             }
             None => {
@@ -208,7 +208,7 @@ impl Call<'_> {
             Some(_) => self.with_progress(request.run(&context)).await??,
             None => request.run(&context).await?,
         };
-        Ok(JobResult::with_content(&job, given.offset))
+        Ok(JobResult::in_full(&job, given.offset))
     }
 
     fn job_inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {

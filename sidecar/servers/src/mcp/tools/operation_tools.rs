@@ -26,7 +26,7 @@ use crate::operations::cluster::{
 };
 use crate::operations::context::Context;
 use crate::operations::definition::Request;
-use crate::operations::jobs::{ChangeJob, ListJobs};
+use crate::operations::jobs::{ChangeJob, SearchJobs};
 
 pub(super) static CLUSTER: LazyLock<Vec<OperationTool>> = LazyLock::new(|| {
     vec![
@@ -71,7 +71,7 @@ pub(super) static JOBS: LazyLock<Vec<OperationTool>> = LazyLock::new(|| {
         OperationTool::new(
             "list_jobs",
             "List jobs",
-            "Lists the jobs in the whole cluster with their states, progress and errors. Running and failed jobs come first.",
+            "Lists the jobs in the whole cluster with their states, payloads, progress and errors. Running and failed jobs come first.",
             looks(),
             list_jobs,
         )
@@ -116,10 +116,11 @@ async fn claims(request: ListClaims, context: Context) -> Result<ClaimPage, Tool
     Ok(page)
 }
 
-async fn list_jobs(mut request: ListJobs, context: Context) -> Result<ListJobsResult, ToolError> {
+async fn list_jobs(mut request: SearchJobs, context: Context) -> Result<ListJobsResult, ToolError> {
+    request.payloads.get_or_insert(true);
     loop {
         let page = request.clone().run(&context).await?;
-        let jobs: Vec<_> = page.jobs.iter().map(JobResult::summary).collect();
+        let jobs: Vec<_> = page.jobs.iter().map(JobResult::listed).collect();
         let fitting = count_fitting(&jobs, ITEMS_BYTES_MAX.saturating_sub(bytes_of(&page.next)));
         if fitting >= jobs.len() {
             return Ok(ListJobsResult {

@@ -178,6 +178,11 @@ impl Attempts {
             variables.extend([
                 ("TIDINGS_JOB_ID", header("Tidings-Job")),
                 ("TIDINGS_JOB_ATTEMPT", header("Tidings-Attempt")),
+                // A node of release 0.5 cannot tell.
+                (
+                    "TIDINGS_JOB_REDELIVERED",
+                    job.headers.get("Tidings-Redelivered").unwrap_or("true"),
+                ),
             ]);
             let report = |line| drop(progress.try_send((key, line)));
             let mut unsent = BytesMut::new();
@@ -339,17 +344,26 @@ impl Attempts {
         let Some(attempt) = self.by_key.get_mut(&key) else {
             return Ok(());
         };
-        let part = match event {
-            Event::Chunk(chunk) => Part::text(".write", chunk, usize::MAX),
+        let first_new = attempt.parts.len();
+        match event {
+            Event::Chunk(chunk) => attempt.parts.push(Part::text(".write", chunk, usize::MAX)),
             Event::Ended(outcome) => {
                 attempt.has_ended = true;
-                attempt.answer(outcome, self.payload_bytes_max)?
+                // The program's end can overtake its reports, and the last one says what the job waits for.
+                if let Some(Outcome::RetryAfter(_, progress)) = &outcome {
+                    attempt.parts.push(Part::text(
+                        ".progress",
+                        progress.clone(),
+                        self.payload_bytes_max,
+                    ));
+                }
+                attempt
+                    .parts
+                    .push(attempt.answer(outcome, self.payload_bytes_max)?);
             }
-        };
-        attempt.parts.push(part);
-        let newest = attempt.parts.len() - 1;
+        }
         self.by_key.retain(|_, attempt| !attempt.is_over());
-        self.queue(key, newest)
+        self.queue(key, first_new)
     }
 
     /// Queues the parts of an attempt from this index on, if it has a reply subject.
@@ -363,7 +377,7 @@ impl Attempts {
             return Ok(());
         };
         for part in &parts[first..] {
-            let ends = (part.suffix != ".write").then_some(key);
+            let ends = (!matches!(part.suffix, ".write" | ".progress")).then_some(key);
             self.unsent.push_back(Report {
                 message: part.message(reply_to)?,
                 ends,
@@ -386,6 +400,7 @@ impl Attempt {
             // The node keeps the slot of a stopped job until it gets an answer.
             None => return Ok(release),
             Some(Outcome::Done(output)) if output.len() <= max => {
+                output::write_stderr(format_args!("job {id} is done"));
                 return Ok(Part::text("", output, max));
             }
             Some(Outcome::Done(output)) => {
@@ -399,7 +414,7 @@ impl Attempt {
                 )
             }
             Some(Outcome::Failed(error)) => (".fail", error),
-            Some(Outcome::RetryAfter(delay)) => {
+            Some(Outcome::RetryAfter(delay, _)) => {
                 let delay = humantime::format_duration(delay.get()).to_string();
                 output::write_stderr(format_args!("job {id} is retried after {delay}"));
                 release.headers = Headers::default().with("Tidings-After", &delay)?;

@@ -12,7 +12,8 @@ use crate::cli::messages::program::{self, Exit};
 pub(super) enum Outcome {
     Done(Bytes),
     Failed(String),
-    RetryAfter(RetryDelay),
+    /// It comes with the last line of the standard error.
+    RetryAfter(RetryDelay, Bytes),
 }
 
 /// Takes up to `bytes_max` of a program's output. Half a character waits for its rest, unless the
@@ -59,7 +60,9 @@ pub(super) async fn run(
     if let (Ok(exit), Some(default)) = (&result, retry_after)
         && exit.status.code() == Some(TEMPORARY_FAILURE)
     {
-        return Outcome::RetryAfter(requested_delay(&exit.output).unwrap_or(default));
+        let last_line = tail.rsplit(is_line_end).find(|line| !line.is_empty());
+        let progress = Bytes::copy_from_slice(last_line.unwrap_or_default());
+        return Outcome::RetryAfter(requested_delay(&exit.output).unwrap_or(default), progress);
     }
     match (
         result.and_then(Exit::into_result),

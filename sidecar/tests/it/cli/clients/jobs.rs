@@ -298,3 +298,39 @@ fn serial_jobs_say_what_they_wait_for_and_run_in_order() {
         assert!(text(&refused.unwrap().stderr).contains("a serial key must not"));
     }
 }
+
+#[test]
+fn postponed_job_says_what_it_waits_for_and_a_finished_one_what_it_was_about() {
+    let node = Node::start(&[]);
+    let program = r#"[ "$TIDINGS_JOB_ATTEMPT" = 2 ] || { echo "asks Ann, $TIDINGS_JOB_REDELIVERED" >&2; exit 75; }
+        printf %s "$TIDINGS_JOB_REDELIVERED""#;
+    let worker = Running::start(job(
+        &node,
+        &["work", "a", "--retry-after=1h", "--run", program],
+    ));
+    let parent = run(&node, &["submit", "b", "other"]);
+    let id = run(
+        &node,
+        &[
+            "submit",
+            "a",
+            "pay the bill",
+            "--serial=chat",
+            "--parent",
+            &parent,
+        ],
+    );
+    until("it is postponed", || {
+        json(&node, &["show", &id])["due_ms"].is_u64()
+    });
+    assert!(run(&node, &["list", "--serial=chat"]).ends_with("asks Ann, false"));
+    run(&node, &["run", &id]);
+    assert_eq!(run(&node, &["wait", &id]), "true");
+    worker.says(&format!("job {id} is done"));
+    assert!(run(&node, &["show", &id]).ends_with("payload     pay the bill\nresult      true"));
+    let children = run(&node, &["list", "--payloads", "--parent", &parent]);
+    assert!(
+        children.lines().count() == 2 && children.ends_with("payload pay the bill"),
+        "{children}"
+    );
+}

@@ -18,6 +18,8 @@ const LAST_OFFERS: Duration = Duration::from_millis(300);
 const CHANNEL_DELAY: Duration = Duration::from_millis(300);
 /// How long an owner waits for absent holders after an outage, or after its store has failed on a full disk.
 const CATCHING_UP: Duration = Duration::from_secs(5);
+/// The time in which a node notices that its disk has space again, and takes copies.
+const REFILLING: Duration = Duration::from_secs(13);
 /// Nodes count time in whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
@@ -69,7 +71,8 @@ pub(super) struct Faults {
     /// The stores that were lost or replaced with a backup.
     lost_stores: Vec<Ending>,
     last_restore: Option<Duration>,
-    pub(super) has_disk_been_full: bool,
+    /// When a disk was last full.
+    last_full: Option<Duration>,
 }
 
 /// The end of a node, or of its store.
@@ -130,13 +133,16 @@ impl Faults {
             has_other_faults: !plan.expiring.is_empty(),
             lost_stores: Vec::new(),
             last_restore: None,
-            has_disk_been_full: false,
+            last_full: None,
         }
     }
 
     /// Takes note of an event, of the outages that have become due, and of whether it is calm.
     pub(super) fn observe(&mut self, event: &TraceEvent, truth: &GroundTruth) {
         let now = truth.at;
+        if !self.full.is_empty() {
+            self.last_full = Some(now);
+        }
         let retired: Vec<_> = (0..self.hosts)
             .filter(|host| self.is_retired(*host, truth))
             .collect();
@@ -278,7 +284,7 @@ impl Faults {
             }
             JobEvent::DiskFull { host, is_full } if is_full => {
                 self.full.insert(host);
-                self.has_disk_been_full = true;
+
                 self.has_other_faults = true;
             }
             JobEvent::DiskFull { host, .. } => _ = self.full.remove(&host),
@@ -289,6 +295,7 @@ impl Faults {
                 }
                 if from_backup {
                     self.last_restore = Some(now);
+                    self.has_other_faults = true;
                 }
             }
             _ => {}
@@ -361,7 +368,7 @@ impl Faults {
         } else if has_orphans || self.has_missed_departure {
             self.hold
         } else {
-            CATCHING_UP * u32::from(self.has_disk_been_full || !self.outages.is_empty())
+            CATCHING_UP * u32::from(self.last_full.is_some() || !self.outages.is_empty())
         }
     }
 
@@ -388,23 +395,19 @@ impl Faults {
             .any(|calm| calm.start.max(time.start) + SETTLE <= calm.end.min(time.end))
     }
 
-    /// Returns whether an outage may have kept a run of this time from some owner of its job.
+    /// Returns whether an outage may have kept a run that began at this time from some owner of its job.
     ///
     /// If the only fault is the end of one node, that applies only to the runs that began before.
     /// The new owner knows of the later ones, and the former owner must ask it when it returns.
-    pub(super) fn may_hide(&self, run: Range<Duration>) -> bool {
-        if self.last_restore.is_some() {
-            return true;
-        }
-        if let [ending] = self.endings[..]
-            && !self.has_other_faults
-            && run.start > ending.at + LAST_OFFERS
-        {
-            return false;
-        }
-        self.outages
-            .iter()
-            .any(|at| !self.has_settled(run.end..*at) && !self.has_settled(*at..run.start))
+    pub(super) fn may_hide(&self, began: Duration) -> bool {
+        let follows_only_fault = !self.has_other_faults
+            && matches!(self.endings[..], [ending] if began > ending.at + LAST_OFFERS);
+        !follows_only_fault && self.outages.iter().any(|at| !self.has_settled(*at..began))
+    }
+
+    /// Returns whether a full disk may have had an effect at this time or later.
+    pub(super) fn was_disk_full_since(&self, since: Duration) -> bool {
+        !self.full.is_empty() || self.last_full.is_some_and(|at| since <= at + REFILLING)
     }
 
     /// Returns whether nothing but the ends of nodes has gone wrong, and no node has ended abruptly in this time.
@@ -417,10 +420,7 @@ impl Faults {
     pub(super) fn is_always_known(&self, began: Duration, copies: usize) -> bool {
         let mut abrupt = self.abrupt_endings();
         let is_survived = |(_, at)| copies > 1 && self.has_settled(began..at);
-        !self.has_other_faults
-            && self.last_restore.is_none()
-            && abrupt.next().is_none_or(is_survived)
-            && abrupt.next().is_none()
+        !self.has_other_faults && abrupt.next().is_none_or(is_survived) && abrupt.next().is_none()
     }
 
     /// Returns when the cluster last became calm, unless nothing has gone wrong.
@@ -469,11 +469,6 @@ impl Faults {
 
     pub(super) fn has_had_outage(&self) -> bool {
         !self.outages.is_empty()
-    }
-
-    /// Returns whether a backup may have brought back a job of this time without its later holders.
-    pub(super) fn may_restore_moved_job(&self, submitted: Duration) -> bool {
-        self.has_had_hand_over && self.has_restored_since(submitted)
     }
 
     pub(super) fn has_had_hand_over(&self) -> bool {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::faults::{Faults, SETTLE};
 use crate::journal::job_event::JobEvent;
-use crate::journal::{GroundTruth, TraceEvent};
+use crate::journal::{GroundTruth, Tally, TraceEvent};
 use crate::plan::Plan;
 use crate::plan::event::PlanEvent;
 
@@ -45,6 +45,7 @@ impl HandOvers {
         event: &TraceEvent,
         faults: &Faults,
         truth: &GroundTruth,
+        tally: &Tally,
     ) -> Result<(), String> {
         let is_network_calm = !self.has_fragile_links && faults.is_network_calm(truth);
         for (host, recovered) in self.recovered.iter_mut().enumerate() {
@@ -86,6 +87,7 @@ impl HandOvers {
             } => {
                 let takers = self.takers.remove(&host).unwrap_or_default();
                 let remaining = report.remaining + report.remaining_finished;
+                tally.add_if(!takers.is_empty(), "job hand-over owed its success");
                 if remaining > 0 && !takers.is_empty() {
                     return Err(format!(
                         "{remaining} jobs remain on host {host}, although hosts {takers:?} can take them"

@@ -6,8 +6,8 @@ use tidings::jobs::{JobId, JobState};
 
 use super::faults::{Faults, SETTLE, Saved};
 use super::moves::{Moves, wait_for_agent};
-use crate::journal::GroundTruth;
 use crate::journal::job_event::Description;
+use crate::journal::{GroundTruth, Tally};
 use crate::plan::job_event::{Act, POSTPONEMENT, Submission};
 
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(super) struct History {
     pub(super) runs: Vec<Run>,
     pub(super) is_cancel_requested: bool,
     pub(super) is_retry_requested: bool,
-    pub(super) is_delete_requested: bool,
+    pub(super) delete_requests: usize,
     /// When a node first confirmed a deletion.
     pub(super) deleted: Option<Duration>,
     /// Whether the plan lets nodes forget the job soon after its end.
@@ -37,6 +37,8 @@ pub(super) struct Submit {
     pub(super) submitter: u64,
     pub(super) host: usize,
     pub(super) at: Duration,
+    /// When its node has started.
+    pub(super) node_started: Duration,
     pub(super) receipt: Option<Receipt>,
 }
 
@@ -54,6 +56,9 @@ pub(super) struct Run {
     pub(super) worker: u64,
     pub(super) host: usize,
     pub(super) attempt: u32,
+    pub(super) is_redelivered: bool,
+    /// The submitter that came with the job.
+    pub(super) submitter: Option<u64>,
     pub(super) began: Duration,
     /// When it was answered or stopped, or lost its worker.
     pub(super) ended: Option<Duration>,
@@ -75,7 +80,7 @@ impl History {
             runs: Vec::new(),
             is_cancel_requested: false,
             is_retry_requested: false,
-            is_delete_requested: false,
+            delete_requests: 0,
             deleted: None,
             is_kept_briefly,
             may_be_resumed,
@@ -93,12 +98,36 @@ impl History {
             let until = submit.receipt.map_or(truth.at, |receipt| receipt.at);
             faults.may_miss_key(submit.at..until)
         };
-        faults.may_restore_moved_job(self.submits[0].at)
+        faults.has_restored_since(self.submits[0].at)
             || new.clone().count() > 1
-                && (self.is_delete_requested
+                && (self.is_delete_requested()
                     || self.may_be_forgotten(faults)
                     || new.any(was_disturbed)
                     || self.has_lost_store(faults, truth))
+    }
+
+    pub(super) fn is_delete_requested(&self) -> bool {
+        self.delete_requests > 0
+    }
+
+    /// Returns whether the key has given a new job after its only deletion.
+    pub(super) fn is_key_reused(&self, faults: &Faults) -> bool {
+        self.delete_requests == 1
+            && self.submits.iter().any(|submit| {
+                // A node that cannot hear of the deletion may still find the deleted job.
+                let is_new = |receipt: Receipt| {
+                    !receipt.is_duplicate || !faults.may_miss_key(submit.at..receipt.at)
+                };
+                self.deleted.is_some_and(|at| at < submit.at) && submit.receipt.is_some_and(is_new)
+            })
+    }
+
+    /// Returns an earlier run for the same submission. A key that was free, or was not found, has given another job.
+    pub(super) fn earlier_run(&self, run: &Run) -> Option<&Run> {
+        self.runs.iter().find(|earlier| {
+            self.submits.len() == 1
+                || earlier.submitter.is_some() && earlier.submitter == run.submitter
+        })
     }
 
     /// Returns the time of the first receipt.
@@ -115,7 +144,7 @@ impl History {
     }
 
     pub(super) fn may_be_withdrawn(&self) -> bool {
-        self.is_cancel_requested || self.is_delete_requested
+        self.is_cancel_requested || self.is_delete_requested()
     }
 
     /// Returns whether both jobs have the same serial key.
@@ -173,28 +202,33 @@ impl History {
         self.is_cancel_requested && self.is_retry_requested
     }
 
-    /// Returns why the job must not run now with this attempt number, unless a fault explains it.
+    /// Returns whether a fault may have kept a run or its answer from the job's owner.
+    pub(super) fn may_repeat(&self, run: &Run, faults: &Faults, truth: &GroundTruth) -> bool {
+        let answered = run.act.and(run.ended);
+        let is_hidden = faults.may_hide(run.began);
+        self.may_have_restarted()
+            || self.may_have_twin(faults, truth)
+            || answered.is_some_and(|at| faults.may_lose_answer(run.host, at))
+            || run.moves.as_ref().map_or(is_hidden, |moves| {
+                is_hidden && !self.is_always_known(run, faults)
+|| moves.may_be_late(self.wait_for_agent(), faults, truth.at)
+// The agent hears late of a missed deadline, and only a serial job waits for that.
+|| self.plan.deadline_ms.is_some() && self.plan.serial.is_none()
+            })
+    }
+
+    /// Returns the first of the runs that `count` because of which the job should not run now with this attempt number.
     pub(super) fn find_repetition(
         &self,
         attempt: u32,
         faults: &Faults,
         truth: &GroundTruth,
+        counts: impl Fn(&Run) -> bool,
     ) -> Option<String> {
-        if self.may_have_restarted() || self.may_have_twin(faults, truth) {
-            return None;
-        }
         let mut failures = 0;
-        for run in &self.runs {
+        for run in self.runs.iter().filter(|run| counts(run)) {
             let ended = run.ended.unwrap_or(truth.at);
-            // An owner that has not heard of a resumption has not heard of the answer either.
-            let is_unheard = run
-                .moves
-                .as_ref()
-                .is_some_and(|moves| moves.may_be_late(self.wait_for_agent(), faults, truth.at));
-            if is_unheard || self.may_overlook(run, ended, faults) {
-                continue;
-            }
-            let act = run.act.filter(|_| !faults.may_lose_answer(run.host, ended));
+            let act = run.act;
             // A node that sends its workers away gives their dropped jobs back.
             let is_blamed =
                 act == Some(Act::Drop) && !faults.has_begun_to_leave(run.host, run.began);
@@ -213,18 +247,6 @@ impl History {
             return Some(format!("run {} on host {} {problem}", run.number, run.host));
         }
         None
-    }
-
-    /// Returns whether an owner may have given up a run that lasted until this time, without a word from its worker.
-    pub(super) fn may_overlook(&self, run: &Run, until: Duration, faults: &Faults) -> bool {
-        let is_hidden = faults.may_hide(run.began..until);
-        let Some(moves) = &run.moves else {
-            return is_hidden;
-        };
-        is_hidden && !self.is_always_known(run, faults)
-            || moves.may_be_late(self.wait_for_agent(), faults, until)
-            // The agent hears late of a missed deadline, and only a serial job waits for that.
-            || self.plan.deadline_ms.is_some() && self.plan.serial.is_none()
     }
 
     /// Returns whether a node may refuse to resume a run that its owner still waits for. The only copy that it
@@ -297,7 +319,8 @@ impl History {
 
     /// On a full disk, ended jobs make room for new ones.
     fn may_be_forgotten(&self, faults: &Faults) -> bool {
-        (self.is_kept_briefly || faults.has_disk_been_full) && self.may_have_ended()
+        (self.is_kept_briefly || faults.was_disk_full_since(self.submits[0].at))
+            && self.may_have_ended()
     }
 
     /// Returns whether a worker has ended without an answer, so that the job may have to run alone.
@@ -309,7 +332,7 @@ impl History {
 
     pub(super) fn may_have_ended(&self) -> bool {
         self.is_cancel_requested
-            || self.is_delete_requested
+            || self.is_delete_requested()
             || self.plan.ttl_ms.is_some()
             || self.may_have_failed()
             || self.runs.iter().any(|run| run.act == Some(Act::Finish))
@@ -321,11 +344,30 @@ impl History {
     }
 
     /// Checks the final descriptions.
-    pub(super) fn check_end(&self, faults: &Faults, truth: &GroundTruth) -> Result<(), String> {
+    pub(super) fn check_end(
+        &self,
+        faults: &Faults,
+        truth: &GroundTruth,
+        tally: &Tally,
+    ) -> Result<(), String> {
         let may_have_twin = self.may_have_twin(faults, truth);
-        let may_be_gone = self.is_delete_requested
+        let is_key_reused = self.is_key_reused(faults) && !self.has_lost_store(faults, truth);
+        let may_be_gone = self.is_delete_requested() && !is_key_reused
             || self.may_be_forgotten(faults)
             || !self.has_survived(faults, truth);
+        tally.add_if(!may_be_gone, "job owed its survival");
+        tally.add_if(
+            !may_be_gone && self.has_lost_store(faults, truth),
+            "job owed its survival after a lost store",
+        );
+        tally.add_if(
+            !may_be_gone && is_key_reused,
+            "job owed its survival with a reused key",
+        );
+        tally.add_if(
+            self.gone_since(faults, truth).is_some(),
+            "job owed its deletion",
+        );
         for (host, answer) in &self.descriptions {
             let (first_host, first) = &self.descriptions[0];
             if answer != first && !may_have_twin {
@@ -345,7 +387,15 @@ impl History {
     }
 
     fn may_end_as(&self, end: &Description, faults: &Faults, truth: &GroundTruth) -> bool {
-        let is_result = |run: &Run| Some(run.number) == end.result && run.act == Some(Act::Finish);
+        // The result of a deleted job must not pass for that of the next job with its key.
+        let is_outdated = |run: &Run| {
+            self.deleted > Some(run.began)
+                && self.is_key_reused(faults)
+                && !self.has_lost_store(faults, truth)
+        };
+        let is_result = |run: &Run| {
+            Some(run.number) == end.result && run.act == Some(Act::Finish) && !is_outdated(run)
+        };
         let must_be_cancelled = self.cancelled.is_some()
             && !self.is_retry_requested
             && !self.has_lost_store(faults, truth)

@@ -7,7 +7,7 @@ use tidings::jobs::JobId;
 
 use super::faults::{Faults, SETTLE, Saved};
 use crate::journal::job_event::JobEvent;
-use crate::journal::{GroundTruth, Phase, TraceEvent};
+use crate::journal::{GroundTruth, Phase, Tally, TraceEvent};
 use crate::plan::job_event::SchedulePlan;
 
 #[derive(Debug, Default)]
@@ -52,6 +52,7 @@ impl Schedules {
         event: &TraceEvent,
         faults: &Faults,
         truth: &GroundTruth,
+        tally: &Tally,
     ) -> Result<(), String> {
         match *event {
             TraceEvent::Phase {
@@ -62,7 +63,9 @@ impl Schedules {
                     tick.ended.get_or_insert(truth.at);
                 }
             }
-            TraceEvent::Job { ref event } => return self.check_job_event(event, faults, truth),
+            TraceEvent::Job { ref event } => {
+                return self.check_job_event(event, faults, truth, tally);
+            }
             _ => {}
         }
         Ok(())
@@ -103,6 +106,7 @@ impl Schedules {
         event: &JobEvent,
         faults: &Faults,
         truth: &GroundTruth,
+        tally: &Tally,
     ) -> Result<(), String> {
         match *event {
             JobEvent::Scheduling { version, plan } => {
@@ -141,9 +145,19 @@ impl Schedules {
                 schedule: number,
                 version,
                 id,
+                is_redelivered,
             } => {
                 let schedule = self.schedules.entry(number).or_default();
-                let mut problem = schedule.find_repetition(id, faults, truth.at);
+                if !is_redelivered && schedule.ticks.iter().any(|tick| tick.id == id) {
+                    return Err(format!(
+                        "a run of schedule {number} is repeated on host {host} without a warning"
+                    ));
+                }
+                tally.add_if(
+                    !schedule.may_have_twin(faults, truth),
+                    "schedule owed its pace",
+                );
+                let mut problem = schedule.find_repetition(id, faults);
                 if schedule.ticks.iter().all(|tick| tick.id != id) {
                     problem = problem.or(schedule.find_wrong_start(version, faults, truth));
                     schedule.starts.push(truth.at);
@@ -202,7 +216,7 @@ impl Version {
 
 impl Schedule {
     /// Returns the earlier tick because of which this job must not run now.
-    fn find_repetition(&self, id: JobId, faults: &Faults, now: Duration) -> Option<String> {
+    fn find_repetition(&self, id: JobId, faults: &Faults) -> Option<String> {
         self.ticks.iter().find_map(|tick| {
             let problem = match tick.ended {
                 None => "still runs",
@@ -215,7 +229,7 @@ impl Schedule {
                 }
                 Some(_) => return None,
             };
-            let is_known = !faults.may_hide(tick.began..tick.ended.unwrap_or(now));
+            let is_known = !faults.may_hide(tick.began);
             is_known.then(|| format!("tick {} on host {} {problem}", tick.number, tick.host))
         })
     }
@@ -237,9 +251,7 @@ impl Schedule {
                     let is_ordered = later.submitted > confirmed + precision
                         || faults.was_calm(confirmed..at)
                         || faults.has_settled(confirmed..later.submitted);
-                    is_ordered
-                        && faults.has_settled(at..now)
-                        && !faults.may_hide(later.submitted..at)
+                    is_ordered && faults.has_settled(at..now) && !faults.may_hide(later.submitted)
                 })
         };
         if self.versions.iter().any(has_replaced) {
@@ -248,7 +260,7 @@ impl Schedule {
         let intervals = self.versions.iter().map(|version| version.plan.every_ms);
         let interval = Duration::from_millis(intervals.min()?);
         let latest = now + faults.clock_error();
-        let known = self.starts.iter().filter(|at| !faults.may_hide(**at..**at));
+        let known = self.starts.iter().filter(|at| !faults.may_hide(**at));
         if latest < self.versions[0].submitted + interval * (known.clone().count() as u32 + 1) {
             return Some("it has had a run for each interval".into());
         }
@@ -257,12 +269,14 @@ impl Schedule {
         is_burst.then(|| "it has just run twice".into())
     }
 
-    /// Returns whether the schedule may exist twice, because a node could not find its name.
+    /// Returns whether the schedule may exist twice, because a node could not find its name, or because a backup has it.
     fn may_have_twin(&self, faults: &Faults, truth: &GroundTruth) -> bool {
         let mut new = self.versions.iter().filter(|version| !version.is_duplicate);
         let was_disturbed = |version: &Version| version.was_disturbed(faults, truth);
-        new.clone().count() > 1
-            && (new.any(was_disturbed) || faults.has_lost_store(self.versions[0].submitted, truth))
+        faults.has_restored_since(self.versions[0].submitted)
+            || new.clone().count() > 1
+                && (new.any(was_disturbed)
+                    || faults.has_lost_store(self.versions[0].submitted, truth))
     }
 
     /// Returns whether a receipt has promised a copy that still exists.

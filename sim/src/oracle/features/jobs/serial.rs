@@ -25,7 +25,6 @@ pub(super) struct Serial {
     is_partitioned: bool,
     /// When a side has last had several nodes, of which none is old enough to have heard of the other side.
     new_side_at: Option<Duration>,
-    pub(super) tally: Tally,
 }
 
 impl Serial {
@@ -75,6 +74,7 @@ impl Serial {
         jobs: &BTreeMap<u32, History>,
         faults: &Faults,
         truth: &GroundTruth,
+        tally: &Tally,
     ) -> Result<(), String> {
         let job = &jobs[&number];
         let others = jobs
@@ -91,28 +91,30 @@ impl Serial {
                         "job {other_number} with the same serial key is running"
                     ));
                 }
-                self.tally.add("serial overlap excused");
+                tally.add("serial overlap excused");
             }
             if let Some(run) = other.runs.first().filter(|_| job.precedes(other)) {
-                if !self.may_be_overtaken(job, faults, truth) {
+                if !self.may_be_overtaken(job, faults, truth)
+                    && !self.may_be_unknown_to(job, other, faults, truth)
+                {
                     return Err(format!(
                         "the later job {other_number} with its serial key began at {:?}",
                         run.began
                     ));
                 }
-                self.tally.add("serial overtaking excused");
+                tally.add("serial overtaking excused");
             }
         }
         let runs = others.filter_map(|(_, other)| Some((other, other.runs.last()?)));
         if let Some((last, run)) = runs.max_by_key(|(_, run)| run.number) {
-            self.tally.add("serial turn");
+            tally.add("serial turn");
             if !self.may_overlap(job, last, run, faults, truth) {
-                self.tally.add("serial turn owed no overlap");
+                tally.add("serial turn owed no overlap");
             }
             if last.precedes(job) && !self.may_be_overtaken(last, faults, truth) {
-                self.tally.add("serial turn owed its order");
+                tally.add("serial turn owed its order");
                 if !faults.was_calm(last.submits[0].at..truth.at) {
-                    self.tally.add("serial turn owed its order after a fault");
+                    tally.add("serial turn owed its order after a fault");
                 }
             }
         }
@@ -132,7 +134,7 @@ impl Serial {
         // An heir that does not know of an attempt repeats it, or lets the job expire.
         let may_be_replaced = other.runs.len() > 1 || other.plan.ttl_ms.is_some();
         may_be_withdrawn && !faults.was_calm(run.began..truth.at)
-            || may_be_replaced && faults.may_hide(run.began..truth.at)
+            || may_be_replaced && faults.may_hide(run.began)
             || self.may_lose_key(job, run.began, faults, truth)
             || self.may_lose_key(other, run.began, faults, truth)
     }
@@ -141,22 +143,37 @@ impl Serial {
         let submission = job.submits[0].at..job.confirmed().unwrap_or(truth.at);
         let may_miss_peer = submission.start + RECEIPT_WAIT <= submission.end
             // The receipt for a repeated key does not wait until the peers know the job.
-|| job.submits.len() > 1 || faults.has_disk_been_full
-            || self
-                .apart_at
-                .range(submission.start..submission.end + REPORT_DELAY)
-                .next()
-                .is_some();
+|| job.submits.len() > 1 || faults.was_disk_full_since(submission.start)
+            || self.was_apart(&submission);
         // An absent holder brings a job back if the stores that knew of its end are lost.
-        let may_be_forgotten = |run: &Run| {
-            faults.has_lost_store(run.began, truth)
-                && faults.may_hide(run.began..run.ended.unwrap_or(truth.at))
-        };
+        let may_be_forgotten =
+            |run: &Run| faults.has_lost_store(run.began, truth) && faults.may_hide(run.began);
         job.is_retry_requested
             || job.may_be_withdrawn()
             || job.runs.iter().any(may_be_forgotten)
             || may_miss_peer && self.partitions_in(submission.clone()).next().is_some()
             || self.may_lose_key(job, submission.start, faults, truth)
+    }
+
+    /// Returns whether only the clocks order two jobs, because the later one comes from a node that is new, and out of reach.
+    fn may_be_unknown_to(
+        &self,
+        job: &History,
+        later: &History,
+        faults: &Faults,
+        truth: &GroundTruth,
+    ) -> bool {
+        let (first, second) = (&job.submits[0], &later.submits[0]);
+        first.at < second.node_started
+            && second.at < first.at + faults.clock_skew
+            && self.was_apart(&(second.at..later.confirmed().unwrap_or(truth.at)))
+    }
+
+    fn was_apart(&self, time: &Range<Duration>) -> bool {
+        self.apart_at
+            .range(time.start..time.end + REPORT_DELAY)
+            .next()
+            .is_some()
     }
 
     /// Returns whether the cluster may have gone on without this job since this time.

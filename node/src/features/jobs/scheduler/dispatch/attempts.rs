@@ -127,8 +127,8 @@ impl Attempts {
     /// same attempt number, so the real answer would mark that attempt as lost.
     pub(super) fn end_claim(&mut self, node: &NodeId, report: &Report) {
         match report {
-            Report::Ended(_, _, Outcome::Declined | Outcome::Forbidden) => {}
-            Report::Ended(id, ..) | Report::Running(id, ..) | Report::RunningWithMark(id, ..) => {
+            Report::Ended(_, _, Outcome::Declined | Outcome::Forbidden, _) => {}
+            Report::Ended(id, ..) | Report::Running(id, ..) => {
                 self.claimed.remove(&(node.clone(), *id));
             }
             _ => {}

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use crate::features::jobs::info::JobState;
+use crate::features::jobs::notes::shorten_traceback;
 use crate::features::jobs::options::Due;
-use crate::features::jobs::protocol::Outcome;
+use crate::features::jobs::protocol::{Outcome, Remarks};
 use crate::features::jobs::record::{Record, shorten};
 use crate::features::jobs::scheduler::clock::Time;
 
 /// Applies an outcome. Returns whether the job is tried again after a failure or a loss.
-pub(super) fn apply(time: Time, record: &mut Record, outcome: &Outcome) -> bool {
+pub(super) fn apply(time: Time, record: &mut Record, outcome: &Outcome, remarks: Remarks) -> bool {
     let status = &mut record.status;
     match outcome {
         Outcome::Failed(error) => {
@@ -22,7 +23,10 @@ pub(super) fn apply(time: Time, record: &mut Record, outcome: &Outcome) -> bool 
         Outcome::Abandoned => fail(time, record, ABANDONED, Duration::ZERO),
         Outcome::Rejected(error) => fail_for_good(time, record, error),
         Outcome::Released => time.requeue(record, None),
-        Outcome::Postponed(delay) => time.requeue(record, Some(Due::After(*delay))),
+        Outcome::Postponed(delay) => {
+            record.notes.progress = remarks.progress.map(|text| shorten(&text).into());
+            delay_unless_woken(time, record, *delay);
+        }
         // The attempt may never have begun, so only a job that seems to take nodes down fails.
         Outcome::Lost => {
             status.losses = status.losses.saturating_add(1);
@@ -38,6 +42,9 @@ pub(super) fn apply(time: Time, record: &mut Record, outcome: &Outcome) -> bool 
             status.attempt = status.attempt.saturating_sub(1);
             status.worker = None;
         }
+    }
+    if matches!(outcome, Outcome::Failed(_) | Outcome::Rejected(_)) {
+        record.notes.traceback = remarks.traceback.as_deref().map(shorten_traceback);
     }
     // The run of a deleted schedule has no attempts left, even if its last one was not a failure.
     if record.status.state == JobState::Waiting && record.status.failures >= record.spec.attempts {
@@ -62,13 +69,24 @@ fn fail(time: Time, record: &mut Record, error: &str, backoff: Duration) {
     if status.failures >= record.spec.attempts {
         return fail_for_good(time, record, error);
     }
-    status.error = Some(shorten(error));
-    time.requeue(record, Some(Due::After(backoff)));
+    set_error(record, error);
+    delay_unless_woken(time, record, backoff);
+}
+
+/// The request to run a job now may have overtaken the end of the attempt for which it was meant.
+fn delay_unless_woken(time: Time, record: &mut Record, delay: Duration) {
+    let due = (!record.notes.is_woken).then_some(Due::After(delay));
+    time.requeue(record, due);
 }
 
 fn fail_for_good(time: Time, record: &mut Record, error: &str) {
     time.enter(&mut record.status, JobState::Failed);
+    set_error(record, error);
+}
+
+fn set_error(record: &mut Record, error: &str) {
     record.status.error = Some(shorten(error));
+    record.notes.traceback = None;
 }
 
 const ABANDONED: &str = "the worker ended without an answer";

@@ -1,6 +1,9 @@
 //! Looks for the key of a job on all connected nodes. If two nodes seek the same key at the same time,
 //! the one with the smaller name goes first.
 //!
+//! A store may still have a job that is deleted elsewhere. So a search hears from all nodes, and ignores a job of
+//! which any of them has a tombstone.
+//!
 //! While this node is paused, submitters give up and repeat their jobs on other nodes. So around a pause, a
 //! search is *thorough*: it trusts neither earlier answers nor a key that was new, and it also waits for the
 //! peers whose links the pause has broken.
@@ -13,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
-use crate::features::jobs::protocol::Replication;
+use crate::features::jobs::protocol::{Generations, Replication};
 use crate::features::jobs::record::Tombstone;
 use crate::features::jobs::scheduler::ledger::Ledger;
 use crate::features::jobs::scheduler::peers::GREETING_WAIT;
@@ -37,39 +40,40 @@ struct Search {
     /// The awaited nodes whose next answers may be from before a pause.
     outdated: BTreeSet<NodeId>,
     until: Instant,
-    /// The answer with the most copies. The holder of an early copy cannot vouch for the owner's.
-    found: Option<JobReceipt>,
+    findings: Findings,
     /// The nodes that seek the same job, and get their answer when this search is over.
     rivals: BTreeSet<NodeId>,
     submissions: usize,
 }
 
+/// What some stores know of a key.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Findings {
+    /// The order of the latest job, and its receipt with the most copies. The holder of an early copy cannot vouch for the owner's.
+    stored: Option<(u64, JobReceipt)>,
+    /// The latest job that is forgotten.
+    pub(super) forgotten: Option<Tombstone>,
+    /// Whether a node has not answered.
+    pub(super) is_incomplete: bool,
+}
+
 impl KeySearches {
-    pub(super) fn begin(
-        &mut self,
-        ledger: &mut Ledger<'_>,
-        id: JobId,
-        is_key_new: bool,
-    ) -> Result<()> {
+    pub(super) fn begin(&mut self, ledger: &mut Ledger<'_>, id: JobId, is_key_new: bool) {
         if let Some(search) = self.by_id.get_mut(&id) {
             search.submissions += 1;
-            return Ok(());
+            return;
         }
         let is_thorough = self
             .thorough_until
             .is_some_and(|until| ledger.moment.now < until);
-        let is_settled = is_key_new && !is_thorough
-            || match ledger.tables.row(id)? {
-                Some(row) => !ledger.lacks(&row.record.status.owner, id)?,
-                None => false,
-            };
+        let is_settled = is_key_new && !is_thorough;
         let mut search = Search {
             is_settled,
             pauses: is_thorough.into(),
             awaited: BTreeSet::new(),
             outdated: BTreeSet::new(),
             until: ledger.moment.now + PEER_WAIT,
-            found: None,
+            findings: Findings::default(),
             rivals: BTreeSet::new(),
             submissions: 1,
         };
@@ -77,23 +81,24 @@ impl KeySearches {
             search.ask_all(ledger, id, self.paused_at);
         }
         self.by_id.insert(id, search);
-        Ok(())
     }
 
     pub(super) fn is_over(&self, id: JobId, now: Instant) -> bool {
-        self.by_id.get(&id).is_none_or(|search| {
-            search.awaited.is_empty()
-                || search.found.is_some_and(|found| found.copies > 1)
-                || search.until <= now
-        })
+        self.by_id
+            .get(&id)
+            .is_none_or(|search| search.awaited.is_empty() || search.until <= now)
     }
 
-    /// Returns the receipt of the job that a search has found, here or on another node.
-    pub(super) fn found(&self, ledger: &Ledger<'_>, id: JobId) -> Result<Option<JobReceipt>> {
-        match self.by_id.get(&id) {
-            Some(search) => Ok(better(search.found, duplicate(ledger, id)?)),
-            None => Ok(None),
-        }
+    /// Returns what a search has found, here and on other nodes.
+    pub(super) fn findings(&self, ledger: &Ledger<'_>, id: JobId) -> Result<Findings> {
+        let Some(search) = self.by_id.get(&id) else {
+            return Ok(Findings::default());
+        };
+        let mut findings = search.findings;
+        let (receipt, generations) = look_up(ledger, id)?;
+        findings.add(receipt, generations);
+        findings.is_incomplete = !search.awaited.is_empty();
+        Ok(findings)
     }
 
     /// Ends the search for one submission.
@@ -103,7 +108,8 @@ impl KeySearches {
             search.submissions == 0
         });
         for node in ended.flat_map(|(_, search)| search.rivals) {
-            ledger.send(&node, Replication::Sought(id, duplicate(ledger, id)?));
+            let (receipt, generations) = look_up(ledger, id)?;
+            ledger.send(&node, Replication::Sought(id, receipt, generations));
         }
         Ok(())
     }
@@ -155,13 +161,16 @@ impl KeySearches {
         node: &NodeId,
         id: JobId,
         found: Option<JobReceipt>,
+        generations: Generations,
     ) {
         if let Some(search) = self.by_id.get_mut(&id) {
             match search.outdated.remove(node) {
                 true => ledger.send(node, Replication::Seek(id)),
                 false => _ = search.awaited.remove(node),
             }
-            search.found = better(search.found, found.map(|found| JobReceipt { id, ..found }));
+            search
+                .findings
+                .add(found.map(|found| JobReceipt { id, ..found }), generations);
         }
     }
 
@@ -171,10 +180,7 @@ impl KeySearches {
         node: &NodeId,
         id: JobId,
     ) -> Result<()> {
-        if let Some((deletion, seeker)) = ledger.deletion(id)?.zip(ledger.peers.holder(node)) {
-            ledger.owe_tombstone(&seeker, deletion)?;
-        }
-        let found = duplicate(ledger, id)?;
+        let (found, generations) = look_up(ledger, id)?;
         if let Some(search) = self.by_id.get_mut(&id).filter(|_| found.is_none()) {
             if ledger.me.node < *node {
                 search.rivals.insert(node.clone());
@@ -185,25 +191,34 @@ impl KeySearches {
                 ledger.send(node, Replication::Seek(id));
             }
         }
-        ledger.send(node, Replication::Sought(id, found));
+        ledger.send(node, Replication::Sought(id, found, generations));
         Ok(())
     }
+}
 
-    /// Keeps the tombstone of a deleted job if this node uses its key again. Otherwise a stale copy of that
-    /// job could replace the new one, and take it along when the tombstone arrives.
-    pub(super) fn record_deletion(
-        &self,
-        ledger: &mut Ledger<'_>,
-        deletion: Tombstone,
-    ) -> Result<()> {
-        let is_reused = match ledger.tables.row(deletion.id)? {
-            Some(row) => deletion.precedes(&row.record),
-            None => self.by_id.contains_key(&deletion.id),
-        };
-        match is_reused {
-            true => ledger.owe_tombstone(&ledger.me.clone(), deletion),
-            false => Ok(()),
-        }
+impl Findings {
+    fn add(&mut self, receipt: Option<JobReceipt>, generations: Generations) {
+        // A node of release 0.5 does not say which job it has.
+        let stored = receipt.map(|receipt| (generations.stored.unwrap_or(u64::MAX), receipt));
+        self.stored = self
+            .stored
+            .into_iter()
+            .chain(stored)
+            .max_by_key(|(order, receipt)| (*order, receipt.copies));
+        self.forgotten = self
+            .forgotten
+            .into_iter()
+            .chain(generations.forgotten)
+            .max_by_key(|tombstone| tombstone.order);
+    }
+
+    /// Returns the receipt of the job that has the key, if there is one.
+    pub(super) fn duplicate(&self) -> Option<JobReceipt> {
+        let (order, receipt) = self.stored?;
+        let is_deleted = self
+            .forgotten
+            .is_some_and(|tombstone| tombstone.is_deletion && tombstone.order >= order);
+        (!is_deleted).then_some(receipt)
     }
 }
 
@@ -223,21 +238,24 @@ impl Search {
     }
 }
 
-fn better(one: Option<JobReceipt>, other: Option<JobReceipt>) -> Option<JobReceipt> {
-    one.into_iter()
-        .chain(other)
-        .max_by_key(|receipt| receipt.copies)
-}
-
-fn duplicate(ledger: &Ledger<'_>, id: JobId) -> Result<Option<JobReceipt>> {
-    let Some(row) = ledger.tables.row(id)? else {
-        return Ok(None);
+/// Returns what this store knows of a key.
+fn look_up(ledger: &Ledger<'_>, id: JobId) -> Result<(Option<JobReceipt>, Generations)> {
+    let status = ledger.tables.row(id)?.map(|row| row.record.status);
+    let receipt = status
+        .as_ref()
+        .map(|status| receipt(ledger, id, &status.holders))
+        .transpose()?;
+    let generations = Generations {
+        stored: status.map(|status| status.order),
+        forgotten: ledger.tables.tombstones.latest(id)?,
     };
-    let receipt = receipt(ledger, id, &row.record.status.holders)?;
-    Ok(Some(JobReceipt {
-        is_duplicate: true,
-        ..receipt
-    }))
+    Ok((
+        receipt.map(|receipt| JobReceipt {
+            is_duplicate: true,
+            ..receipt
+        }),
+        generations,
+    ))
 }
 
 /// Returns a receipt that counts this store, and the other holders that have confirmed their copies.

@@ -1,6 +1,7 @@
 //! Checks the records and tombstones of other holders, and passes those that apply to the ledger.
 
 use crate::features::jobs::info::{JobState, StopReason};
+use crate::features::jobs::placement::Event;
 use crate::features::jobs::protocol::{Copied, JobCopy, Order};
 use crate::features::jobs::record::{Content, Record, Tombstone};
 use crate::features::jobs::scheduler::ledger::Ledger;
@@ -36,7 +37,14 @@ pub(super) fn store_copy(
     if tombstone.is_some_and(|tombstone| tombstone.covers(&record)) {
         return Ok(Copied::Stored);
     }
-    let old = ledger.tables.row(id)?;
+    let mut old = ledger.tables.row(id)?;
+    // Of two jobs with one key, the later one stays whatever their ranks are, because the earlier one may be deleted.
+    if let Some(later) = old.take_if(|old| old.record.generation() > record.generation()) {
+        return ledger
+            .reconcile(later, Event::Share(from))
+            .map(|()| Copied::Stored);
+    }
+    let earlier = old.take_if(|old| old.record.generation() < record.generation());
     // Only a schedule ever gets another task.
     let content = content.filter(|_| old.is_none() || is_done || id.is_schedule());
     if let Some(Content::Task(task)) = &content {
@@ -47,11 +55,14 @@ pub(super) fn store_copy(
             return Ok(Copied::LacksContent);
         };
         let bytes = Row::bytes_with(&record, content.bytes());
-        if !limits.has_room_for_copy(ledger, &record, bytes)? {
+        if earlier.is_none() && !limits.has_room_for_copy(ledger, &record, bytes)? {
             return Ok(Copied::NoRoom);
         }
     }
-    ledger.merge(old, from, record, content)?;
+    match earlier {
+        Some(earlier) => ledger.succeed(earlier, from, record, content)?,
+        None => ledger.merge(old, from, record, content)?,
+    }
     Ok(Copied::Stored)
 }
 
@@ -75,20 +86,12 @@ fn find_tombstone(
 }
 
 /// Forgets a job that another holder has forgotten. A result stays for its time, unless it is deleted.
-pub(super) fn apply_tombstone(
-    ledger: &mut Ledger<'_>,
-    from: &Holder,
-    tombstone: Tombstone,
-) -> Result<()> {
+pub(super) fn apply_tombstone(ledger: &mut Ledger<'_>, tombstone: Tombstone) -> Result<()> {
     let Some(row) = ledger.tables.row(tombstone.id)? else {
         return Ok(());
     };
     let status = &row.record.status;
-    // The forgotten job may have outranked this one in the sender's store, which then has neither.
-    if tombstone.precedes(&row.record) && status.holders.contains(from) {
-        ledger.effects.commits = true;
-        return ledger.owe(from, tombstone.id, false);
-    }
+
     if !tombstone.covers(&row.record) || !tombstone.is_deletion && status.state == JobState::Done {
         return Ok(());
     }

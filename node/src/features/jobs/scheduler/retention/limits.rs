@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidings_bounds::accounts::{Account, Capacity, Resource};
 use tokio::time::Instant;
 
 use crate::features::jobs::config::DAY_MS;
@@ -11,7 +12,6 @@ use crate::features::jobs::scheduler::ledger::Ledger;
 use crate::features::jobs::scheduler::step::{BATCH_MAX, Phase};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Load;
-use crate::features::jobs::store::tables::Timer;
 
 #[derive(Default)]
 pub(crate) struct Limits {
@@ -125,13 +125,68 @@ impl Limits {
     }
 }
 
-/// Forgets the ended job that is closest to being forgotten anyway. Returns whether there is one.
-fn evict(ledger: &mut Ledger<'_>) -> Result<bool> {
-    let [id] = ledger.tables.with_timer(Timer::Purge, 1)?[..] else {
-        return Ok(false);
+/// Returns the refusal if the account may not add a job of so many bytes. `topics` is the number of
+/// topics with queued jobs, unless the job's topic is among them.
+pub(crate) fn check_account(
+    ledger: &Ledger<'_>,
+    account: &Account,
+    bytes: u64,
+    topics: Option<usize>,
+) -> Option<JobError> {
+    let open = ledger.tables.summary.open;
+    let check = |resource, (setting, max), amount, capacity| {
+        let refusal = account.check(resource, amount, capacity).err();
+        refusal.map(|_| JobError::Full { setting, max })
     };
-    ledger.stats.evicted += u64::from(!id.is_schedule());
-    ledger.purge(ledger.tables.indexed_row(id)?).map(|()| true)
+    let topics_max = ("topics_max", ledger.config.topics_max.get());
+    let count_max = ("count_max", ledger.config.count_max.get());
+    let bytes_max = ledger.bytes_max();
+    // Each job of an account counts as a topic that it holds, and users may have far more jobs than there are topics.
+    topics
+        .and_then(|used| {
+            check(
+                Resource::Jobs,
+                topics_max,
+                1,
+                Capacity::of(topics_max.1)
+                    .with_used(used)
+                    .for_users(usize::MAX),
+            )
+        })
+        .or_else(|| {
+            check(
+                Resource::Jobs,
+                count_max,
+                1,
+                Capacity::of(count_max.1).with_used(open.jobs as usize),
+            )
+        })
+        .or_else(|| {
+            check(
+                Resource::JobBytes,
+                bytes_max,
+                bytes as usize,
+                Capacity::of(bytes_max.1).with_used(open.bytes as usize),
+            )
+        })
+}
+
+/// Forgets an ended job of an identity that has among the most of them, beginning with the jobs that are closest
+/// to being forgotten anyway. Returns whether there is one.
+fn evict(ledger: &mut Ledger<'_>) -> Result<bool> {
+    let job_bytes = (ledger.bytes_max().1 / ledger.config.count_max.get()) as u64;
+    for _ in 0..2 {
+        while let Some(timer @ (_, id)) = ledger.tables.next_ended(ledger.charges.spared)? {
+            let row = ledger.tables.indexed_row(id)?;
+            if ledger.charges.is_among_largest(&row, job_bytes) {
+                ledger.stats.evicted += u64::from(!id.is_schedule());
+                return ledger.purge(row).map(|()| true);
+            }
+            ledger.charges.spared = Some(timer);
+        }
+        ledger.charges.spare_none();
+    }
+    Ok(false)
 }
 
 fn exceeded(ledger: &Ledger<'_>, load: Load, more_jobs: u64, more_bytes: u64) -> Option<JobError> {

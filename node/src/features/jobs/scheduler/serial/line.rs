@@ -26,7 +26,7 @@ pub(super) struct Line {
     pub(super) turn: Option<(Queue, Place)>,
     /// Whether it had several jobs at its last review.
     pub(super) has_backlog: bool,
-    /// Set if a client of this node has submitted its first job.
+    /// Set once this node has owned one of its jobs.
     pub(super) charge: Option<Charge>,
 }
 

@@ -31,7 +31,7 @@ fn a_worker_that_is_replaced_during_an_offer_gets_its_jobs_in_order() {
     cluster.tell(0, JobMessage::Report(Report::Left(1)));
     cluster.tell(0, JobMessage::Report(Report::Joined(2, worker(1))));
     cluster.answer(0, Outcome::Declined);
-    let answer_to_claim = Report::Ended(ids[0], 1, Outcome::Lost);
+    let answer_to_claim = Report::ended(ids[0], 1, Outcome::Lost);
     cluster.tell(0, JobMessage::Report(answer_to_claim));
     for id in ids {
         let offer = cluster.answer(0, done());
@@ -86,7 +86,7 @@ fn a_result_shares_the_commit_of_the_next_job_unless_somebody_waits_for_it() {
         if is_awaited {
             cluster.tell(0, JobMessage::Query(1, Query::Wait(id)));
         }
-        let result = JobMessage::Report(Report::Ended(id, 1, done()));
+        let result = JobMessage::Report(Report::ended(id, 1, done()));
         cluster.nodes[0]
             .inputs
             .push(Input::Messages(name(0), vec![result]));
@@ -95,4 +95,77 @@ fn a_result_shares_the_commit_of_the_next_job_unless_somebody_waits_for_it() {
         cluster.step(0);
         assert_eq!(cluster.state(0, id), Some(JobState::Done));
     }
+}
+
+#[test]
+fn delivery_is_the_first_only_if_nobody_else_can_have_handed_the_job_out() {
+    let faults: [(fn(&mut Cluster), bool); 5] = [
+        (|_| {}, true),
+        (|cluster| cluster.isolate(1), false),
+        (
+            |cluster| {
+                cluster.isolate(1);
+                cluster.link(0..2);
+            },
+            false,
+        ),
+        (
+            |cluster| {
+                cluster.restart(0);
+                cluster.link(0..2);
+            },
+            false,
+        ),
+        (
+            |cluster| cluster.nodes[0].inputs.push(Input::Resumed(HOLD)),
+            false,
+        ),
+    ];
+    for (fault, is_first) in faults {
+        let mut cluster = Cluster::new(2);
+        cluster.submit(job());
+        fault(&mut cluster);
+        cluster.add_worker(0, 1);
+        assert_eq!(cluster.answer(0, Outcome::Released).is_first, is_first);
+        assert!(!cluster.answer(0, done()).is_first);
+        cluster.link(0..2);
+        cluster.submit(job());
+        assert!(cluster.answer(0, done()).is_first);
+    }
+}
+
+#[test]
+fn only_a_job_with_a_key_may_have_run_on_a_node_that_does_not_hold_it() {
+    let mut cluster = Cluster::new(1);
+    cluster.misses_node = true;
+    cluster.add_worker(0, 1);
+    for key in [None, Some(KEY)] {
+        cluster.receipt(0, job(), key);
+        assert_eq!(cluster.answer(0, done()).is_first, key.is_none());
+    }
+}
+
+#[test]
+fn wake_up_of_a_running_job_ends_one_postponement_even_after_a_takeover() {
+    let mut cluster = Cluster::new(2);
+    cluster.add_worker(1, 1);
+    let id = cluster.submit(job());
+    cluster.nodes[0].inputs.push(Input::Messages(
+        name(1),
+        vec![JobMessage::Report(Report::Joined(1, worker(1)))],
+    ));
+    cluster.run();
+    cluster.tell(
+        0,
+        JobMessage::Query(
+            2,
+            Query::Change(id, JobAction::Retry, Some(JobState::Waiting)),
+        ),
+    );
+    assert_eq!(cluster.state(1, id), Some(JobState::Running));
+    cluster.suspend(0);
+    cluster.pass(HOLD);
+    cluster.answer(1, Outcome::Postponed(HOUR));
+    assert_eq!(cluster.answer(1, Outcome::Postponed(HOUR)).attempt, 2);
+    assert!(cluster.offers.is_empty());
 }

@@ -398,7 +398,7 @@ fn a_replaced_store_does_not_prolong_the_wait_for_an_absent_holder() {
 #[test]
 fn a_new_node_leaves_the_result_of_an_unknown_job_to_its_heir_for_the_hold() {
     let mut cluster = Cluster::new(1);
-    cluster.tell(0, JobMessage::Report(Report::Ended(JobId(7), 1, done())));
+    cluster.tell(0, JobMessage::Report(Report::ended(JobId(7), 1, done())));
     assert!(!has_settled(&cluster));
     cluster.pass(HOLD);
     assert!(has_settled(&cluster));
@@ -410,7 +410,7 @@ fn a_holder_leaves_a_result_with_its_worker_while_the_owner_may_return() {
     let id = cluster.submit(job());
     cluster.isolate(0);
 
-    cluster.tell(1, JobMessage::Report(Report::Ended(id, 1, done())));
+    cluster.tell(1, JobMessage::Report(Report::ended(id, 1, done())));
     cluster.pass(HOLD / 2);
     assert_eq!(cluster.state(1, id), Some(JobState::Done));
     assert!(!has_settled(&cluster));
@@ -432,7 +432,7 @@ fn a_former_owner_leaves_a_failure_with_its_worker_until_the_heir_has_it() {
     cluster.isolate(2);
     hand_over(&mut cluster, [0]);
 
-    let failure = Report::Ended(id, 1, Outcome::Rejected("no".into()));
+    let failure = Report::ended(id, 1, Outcome::Rejected("no".into()));
     report_to(&mut cluster, 0, failure.clone());
     assert!(!has_settled(&cluster));
     report_to(&mut cluster, 1, failure);
@@ -598,7 +598,7 @@ fn an_heir_stops_a_deleted_job_on_a_node_that_it_has_never_reached() {
             order,
             Order::Claim(_, 1)
         )));
-        let running = from_worker(Report::Running(id, 1, None));
+        let running = from_worker(Report::Running(id, 1, None, None));
         cluster.nodes[1].inputs.push(running);
         cluster.run();
         assert!(has_ordered(&cluster, |order| matches!(

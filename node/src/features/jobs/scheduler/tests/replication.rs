@@ -73,47 +73,56 @@ fn a_deletion_reaches_an_absent_holder_and_spares_a_later_job_with_its_key() {
 }
 
 #[test]
-fn an_owner_gets_its_job_back_after_a_deleted_job_with_the_same_key_has_displaced_it() {
-    let mut cluster = Cluster::unlinked(3);
-    cluster.link([1, 2]);
-    cluster.receipt(2, job(), Some(KEY));
-    cluster.isolate(1);
-    cluster.change(2, KEY, JobAction::Delete);
-    cluster.pass(Duration::from_secs(1));
-    assert!(!cluster.receipt(0, job(), Some(KEY)).is_duplicate);
-    cluster.link([0, 2]);
-    let later = cluster.status(0, KEY);
-
-    cluster.isolate(2);
-    cluster.link([0, 1]);
-    cluster.nodes[1].phase = Phase::HandingOver;
-    cluster.run();
-    cluster.suspend(1);
-    assert_ne!(cluster.status(0, KEY), later);
-    cluster.link([0, 2]);
-    assert_eq!(cluster.status(0, KEY), later);
+fn job_that_reuses_a_key_prevails_over_a_stale_result_whether_or_not_it_has_heard_of_the_deletion()
+{
+    for has_heard in [false, true] {
+        let mut cluster = Cluster::unlinked(4);
+        cluster.link([2, 3]);
+        cluster.receipt(3, job(), Some(KEY));
+        cluster.add_worker(3, 1);
+        cluster.answer(3, done());
+        cluster.isolate(2);
+        cluster.change(3, KEY, JobAction::Delete);
+        cluster.nodes[3].scheduler.config.takes_copies = false;
+        cluster.link([0, 1]);
+        cluster.pass(Duration::from_secs(1));
+        if has_heard {
+            cluster.link([0, 1, 3]);
+            cluster.unix -= HOUR;
+        }
+        assert!(!cluster.receipt(0, job(), Some(KEY)).is_duplicate);
+        let later = cluster.status(0, KEY).unwrap().order;
+        cluster.isolate(3);
+        cluster.link([0, 2]);
+        cluster.nodes[2].phase = Phase::HandingOver;
+        cluster.pass(2 * HOLD);
+        cluster.nodes[2].phase = Phase::Staying;
+        cluster.link(0..4);
+        for node in 0..3 {
+            let status = cluster.status(node, KEY).unwrap();
+            assert_eq!((status.order, status.state.has_ended()), (later, false));
+        }
+    }
 }
 
 #[test]
-fn a_job_that_reuses_a_key_is_not_replaced_by_a_stale_copy_of_the_deleted_job() {
-    let mut cluster = Cluster::unlinked(4);
-    cluster.link([2, 3]);
-    cluster.receipt(3, job(), Some(KEY));
-    cluster.isolate(2);
-    cluster.change(3, KEY, JobAction::Delete);
-    cluster.nodes[3].scheduler.config.takes_copies = false;
-    cluster.link([0, 1, 3]);
-    cluster.pass(Duration::from_secs(1));
-    assert!(!cluster.receipt(0, job(), Some(KEY)).is_duplicate);
-    let later = cluster.status(0, KEY);
-
-    cluster.isolate(3);
-    cluster.link([0, 2]);
-    cluster.nodes[2].phase = Phase::HandingOver;
-    cluster.pass(2 * HOLD);
-    cluster.link(0..4);
-    for node in [0, 1] {
-        assert_eq!(cluster.status(node, KEY), later);
+fn stale_copy_of_a_deleted_job_is_not_a_duplicate() {
+    for submitter in [0, 2] {
+        let mut cluster = Cluster::unlinked(3);
+        cluster.link([1, 2]);
+        cluster.receipt(1, job(), Some(KEY));
+        cluster.isolate(2);
+        cluster.change(1, KEY, JobAction::Delete);
+        cluster.link([0, 1]);
+        cluster.link([0, 2]);
+        if submitter == 2 {
+            // The search of the stale holder overtakes the tombstone that is on its way there.
+            cluster.connect(1, 2);
+            cluster.connect(2, 1);
+        }
+        assert!(!cluster.receipt(submitter, job(), Some(KEY)).is_duplicate);
+        cluster.link(0..3);
+        assert_eq!(cluster.state(submitter, KEY), Some(JobState::Waiting));
     }
 }
 

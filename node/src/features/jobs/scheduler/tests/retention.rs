@@ -74,3 +74,37 @@ fn large_results_evict_older_ones_on_all_holders() {
         );
     }
 }
+
+#[test]
+fn flood_of_one_identity_evicts_no_result_of_another_even_after_a_restart() {
+    let job_from = |identity: &str| NewJob {
+        spec: Spec::new(
+            &Default::default(),
+            &"work".parse().unwrap(),
+            &Sender::new(&name(0), [b"", identity.as_bytes(), b""]),
+            &JobOptions::default(),
+        )
+        .into(),
+        ..job()
+    };
+    let mut cluster = Cluster::new(1);
+    let run = |cluster: &mut Cluster, identity| {
+        cluster.nodes[0].scheduler.config.memory_bytes_max =
+            tidings_bounds::Count::of::<{ 1 << 20 }>();
+        cluster.add_worker(0, 1);
+        let id = cluster.submit(job_from(identity));
+        cluster.answer(0, Outcome::Done(vec![0; 100_000].into()));
+        cluster.pass(Duration::from_secs(1));
+        id
+    };
+    let quiet = run(&mut cluster, "quiet");
+    for _ in 0..2 {
+        let flood = [(); 12].map(|()| run(&mut cluster, "greedy"));
+        assert_eq!(
+            [quiet, flood[0], flood[11]].map(|id| cluster.state(0, id).is_some()),
+            [true, false, true]
+        );
+        cluster.restart(0);
+        cluster.link([0]);
+    }
+}

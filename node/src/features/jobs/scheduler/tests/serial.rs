@@ -128,7 +128,7 @@ fn cancelled_job_holds_its_key_across_a_restart_of_its_owner() {
     cluster.change(0, first, JobAction::Cancel);
     cluster.restart(0);
     cluster.link([0]);
-    cluster.tell(0, JobMessage::Report(Report::Running(first, 1, None)));
+    cluster.tell(0, JobMessage::Report(Report::Running(first, 1, None, None)));
     cluster.add_worker(0, 8);
     assert_eq!(offered(&cluster), [first]);
     cluster.answer(0, Outcome::Lost);

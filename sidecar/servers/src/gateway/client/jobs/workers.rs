@@ -223,17 +223,16 @@ impl Workers {
         let number = number.ok_or_else(unknown)?;
         let text = || String::from_utf8_lossy(payload);
         let mut take = || self.take(number).ok_or_else(unknown);
+        let headers = || Headers::from_block(Bytes::copy_from_slice(headers.unwrap_or_default()));
+        let traced = |job| job_options::with_traceback(job, headers().get(job_options::TRACEBACK));
         Ok(match parts.next() {
             None => take()?.done(Bytes::copy_from_slice(payload)),
-            Some("fail") => take()?.fail(&text()),
-            Some("reject") => take()?.reject(&text()),
-            Some("release") => {
-                let block = Bytes::copy_from_slice(headers.unwrap_or_default());
-                match job_times::retry_delay(&Headers::from_block(block)).map_err(invalid)? {
-                    Some(delay) => take()?.retry_after(delay),
-                    None => take()?.release(),
-                }
-            }
+            Some("fail") => traced(take()?).fail(&text()),
+            Some("reject") => traced(take()?).reject(&text()),
+            Some("release") => match job_times::retry_delay(&headers()).map_err(invalid)? {
+                Some(delay) => take()?.retry_after(delay),
+                None => take()?.release(),
+            },
             Some("progress") => {
                 let attempt = self.attempts.get(&number).ok_or_else(unknown)?;
                 attempt.job.progress(&text())
@@ -410,11 +409,12 @@ impl Notice {
     }
 }
 
-/// Returns a job as its worker gets it, with the headers for its sender, its id, its attempt, its stop timeout and
-/// whether it can be resumed.
+/// Returns a job as its worker gets it, with the headers for its sender, its id, its attempt, its stop timeout, whether
+/// it is redelivered and whether it can be resumed.
 fn as_message(job: &mut Job) -> Message {
     const JOB: &str = "Tidings-Job";
     const ATTEMPT: &str = "Tidings-Attempt";
+    const REDELIVERED: &str = "Tidings-Redelivered";
     const STOP_TIMEOUT: &str = "Tidings-Stop-Timeout";
     const RESUMABLE: &str = "Tidings-Resumable";
     let payload = job.take_payload();
@@ -423,18 +423,31 @@ fn as_message(job: &mut Job) -> Message {
     let headers = applied.as_ref().unwrap_or(&message.headers);
     // Only well-formed lines are left after `with_sender`, so none can hide one of these names.
     let headers = headers.with_sender(message.sender());
-    let headers = job_options::without(&headers, &[JOB, ATTEMPT, STOP_TIMEOUT, RESUMABLE])
-        .with(JOB, &job.id().to_string())
-        .and_then(|headers| headers.with(ATTEMPT, &job.attempt().to_string()))
-        .and_then(|headers| match job.stop_timeout() {
-            Some(time) => headers.with(STOP_TIMEOUT, &format!("{}ms", time.as_millis())),
-            None => Ok(headers),
-        })
-        .and_then(|headers| match job.is_resumable() {
-            true => headers.with(RESUMABLE, "true"),
-            false => Ok(headers),
-        })
-        .expect("digits can be added to a well-formed block");
+    let headers = job_options::without(
+        &headers,
+        &[JOB, ATTEMPT, REDELIVERED, STOP_TIMEOUT, RESUMABLE],
+    )
+    .with(JOB, &job.id().to_string())
+    .and_then(|headers| headers.with(ATTEMPT, &job.attempt().to_string()))
+    .and_then(|headers| {
+        headers.with(
+            REDELIVERED,
+            if job.is_redelivered() {
+                "true"
+            } else {
+                "false"
+            },
+        )
+    })
+    .and_then(|headers| match job.stop_timeout() {
+        Some(time) => headers.with(STOP_TIMEOUT, &format!("{}ms", time.as_millis())),
+        None => Ok(headers),
+    })
+    .and_then(|headers| match job.is_resumable() {
+        true => headers.with(RESUMABLE, "true"),
+        false => Ok(headers),
+    })
+    .expect("digits can be added to a well-formed block");
     Message::new(message.topic.clone(), payload).with_headers(headers)
 }
 

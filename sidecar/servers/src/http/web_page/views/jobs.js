@@ -4,7 +4,7 @@
 
 import { address, get } from "../api.js";
 import { byId, element, fillTable, place, setText } from "../dom.js";
-import { count, cut, duration, JOB_STATES, plural, runsText, scheduleText } from "../format.js";
+import { count, cut, duration, JOB_STATES, plural, runsText, scheduleText, shortJobId } from "../format.js";
 import { JobDetail } from "./job.js";
 import { JobChanges } from "./job_changes.js";
 
@@ -14,16 +14,20 @@ const ID = /^[0-9a-f]{32}$/i;
 const STATES = Object.keys(JOB_STATES);
 
 export class JobsView {
-  #detail = new JobDetail((isDeleted) => (isDeleted ? location.replace(this.#place({ id: "" })) : this.#refresh()));
+  #detail = new JobDetail(
+    (isDeleted) => (isDeleted ? location.replace(this.#place({ id: "" })) : this.#refresh()),
+    () => this.#render(),
+  );
   // A long change may end after the view has closed.
   #changes = new JobChanges(() => this.#refreshing.signal.aborted || this.#refresh());
   #render;
   #refreshing;
   #timer;
-  /** The topic or pattern, the state and the job that the address names. An empty text means none. */
+  /** The topic or pattern, the state, the job and the serial key that the address names. An empty text means none. */
   #topic = "";
   #state = "";
   #id = "";
+  #serial = "";
   /** Where the shown page of jobs begins. */
   #after;
   /** The last answers of the node. */
@@ -35,14 +39,17 @@ export class JobsView {
   constructor(render) {
     this.#render = render;
     byId("job-states").append(...["all", ...STATES].map((state) => element("a", "", state)));
+    byId("job-serial").addEventListener("change", ({ target }) => location.replace(this.#place({ serial: target.value })));
     byId("first-jobs").addEventListener("click", () => this.#turnTo(undefined));
     byId("next-jobs").addEventListener("click", () => this.#turnTo(this.#page?.next));
   }
 
-  open([topic = "", state = "", id = ""]) {
-    if (topic !== this.#topic || state !== this.#state) this.#after = this.#page = undefined;
-    [this.#topic, this.#state, this.#id] = [topic, state, id];
-    this.#changes.open(topic, state);
+  open([topic = "", state = "", id = "", serial = ""]) {
+    if (topic !== this.#topic || state !== this.#state || serial !== this.#serial) this.#after = this.#page = undefined;
+    [this.#topic, this.#state, this.#id, this.#serial] = [topic, state, id, serial];
+    byId("job-serial").value = serial;
+    // A change of many jobs would take those with other serial keys too.
+    this.#changes.open(topic, serial ? "" : state);
     this.#detail.open(ID.test(id) ? id : "");
     this.#refresh();
   }
@@ -95,14 +102,13 @@ export class JobsView {
       const due = job.due_ms && `due in ${duration(Math.max(0, job.due_ms - now))}`;
       const schedule = [job.schedule && scheduleText(job.schedule), job.runs && runsText(job.runs)];
       const note = [...schedule, job.progress ?? job.last_error, due].filter(Boolean).join(", ");
-      // Ids begin with the order of submission, so their ends differ most. Those of schedules end in zeros.
-      const shortId = job.schedule ? `${job.id.slice(0, 8)}…` : `…${job.id.slice(-8)}`;
       return [
-        { text: shortId, title: job.id, className: "name", href: this.#place({ id: job.id }) },
+        { text: shortJobId(job), title: job.id, className: "name", href: this.#place({ id: job.id }) },
         { text: job.topic, title: job.topic, className: "name" },
         { text: `${sign} ${job.state}`, className },
         count(job.attempt),
         duration(Math.max(0, now - job.submitted_ms)),
+        { text: job.serial, title: job.serial, className: "name", href: job.serial && this.#place({ serial: job.serial }) },
         { text: note, title: note, className: job.last_error && !job.progress ? "bad" : "" },
       ];
     };
@@ -120,8 +126,8 @@ export class JobsView {
   }
 
   /** Returns the address of this view with a part of its selection changed. */
-  #place({ topic = this.#topic, state = this.#state, id = this.#id }) {
-    return place("jobs", topic, state, id);
+  #place({ topic = this.#topic, state = this.#state, id = this.#id, serial = this.#serial }) {
+    return place("jobs", topic, state, id, ...(serial ? [serial] : []));
   }
 
   #turnTo(after) {
@@ -138,7 +144,7 @@ export class JobsView {
   async #refresh() {
     this.#stop();
     const { signal } = (this.#refreshing = new AbortController());
-    const filter = { topic: this.#topic, state: this.#state, after: this.#after };
+    const filter = { topic: this.#topic, state: this.#state, serial: this.#serial, after: this.#after };
     const [topics, page] = await Promise.allSettled([
       get(address(["jobs", "topics"]), signal),
       get(address(["jobs"], filter), signal),
