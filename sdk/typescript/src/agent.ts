@@ -56,6 +56,7 @@ import { traced, untraced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
 import { Watch, type WatchOptions } from "./watch.js";
 import { checked, duration, encodeHeaders, type Headers } from "./wire.js";
+import { Ties } from "./ties.js";
 import { type JobHandler, RunningJobs, Worker, type WorkerOptions } from "./worker.js";
 
 export interface AskOptions extends CallOptions {
@@ -89,6 +90,7 @@ export class Agent implements AsyncDisposable {
   readonly #detours: Detours;
   readonly #directory: Directory;
   readonly #streamReaders: StreamReaders;
+  readonly #ties: Ties;
   readonly #runningJobs: RunningJobs;
 
   /** @internal */
@@ -100,6 +102,7 @@ export class Agent implements AsyncDisposable {
     this.#detours = new Detours(connection);
     this.#directory = new Directory(connection.requests);
     this.#streamReaders = new StreamReaders(connection);
+    this.#ties = new Ties(connection);
     this.#runningJobs = new RunningJobs(connection);
   }
 
@@ -233,8 +236,10 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Submits a job, and returns when it is stored. */
-  submit(topic: string, payload?: unknown, options: SubmitOptions = {}): Promise<SubmittedJob> {
-    return submit(this.#streamReaders, topic, payload, options);
+  async submit(topic: string, payload?: unknown, options: SubmitOptions = {}): Promise<SubmittedJob> {
+    const job = await submit(this.#streamReaders, topic, payload, options);
+    if (options.tiedTo !== undefined) this.#ties.add(options.tiedTo, job.id);
+    return job;
   }
 
   job(id: string): JobHandle {

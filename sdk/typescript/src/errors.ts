@@ -24,6 +24,8 @@ export class SchemaMismatchError extends TidingsError {}
 export class TooLargeError extends TidingsError {}
 /** A topic, a header, a payload or an option cannot be used. */
 export class InvalidError extends TidingsError {}
+/** A payload does not fit the schema with which it was read. The message names the fields. */
+export class InvalidPayloadError extends InvalidError {}
 /** A limit of the node has been reached, or its disk is full. */
 export class LimitReachedError extends TidingsError {}
 /** The node cannot do this now, but may later. */

@@ -7,6 +7,7 @@ export {
   DeniedError,
   DisconnectedError,
   InvalidError,
+  InvalidPayloadError,
   JobFailedError,
   JobStateError,
   LimitReachedError,
@@ -49,6 +50,7 @@ export type {
 } from "./jobs.js";
 export type { Message, Payload, ReplyOptions, Sender } from "./message.js";
 export type { Receipt } from "./receipts.js";
+export type { StandardSchema } from "./schemas.js";
 export type { RunOptions } from "./shutdown.js";
 export type { FindStreamOptions, FoundStream, StopStreamOptions } from "./stream-names.js";
 export type { StreamOptions, StreamWriter } from "./stream-writer.js";

@@ -3,6 +3,7 @@
 import type { Job, JobStream, NextStream } from "./answers.js";
 import type { Connection } from "./connection.js";
 import { JobFailedError, MissingChunksError, StreamFailedError, UnknownTargetError } from "./errors.js";
+import { waitingFor } from "./handlers.js";
 import type { Requests } from "./requests.js";
 import { sleep, startTimer, stopTimer, type Timer } from "./runtime.js";
 import { Chunk, type FollowOptions, type StreamReaders } from "./streams.js";
@@ -52,7 +53,8 @@ export async function* followJob(
   /** The stream of the last chunk that the reader has. */
   let source = offset > 0 ? "an earlier call" : undefined;
   for (;;) {
-    const next = await nextStream(connection.requests, id, end && current, options.signal).catch((error) => {
+    const coming = nextStream(connection.requests, id, end && current, options.signal);
+    const next = await waitingFor(connection.requests, id, coming).catch((error) => {
       if (!(error instanceof MissingChunksError)) throw error;
     });
     if (!next || ("state" in next && end === "removed"))

@@ -4,6 +4,7 @@ import type * as answers from "./answers.js";
 import { type Listing, listingOf, type Directory } from "./directory.js";
 import { encode } from "./encoding.js";
 import { invalid, JobFailedError } from "./errors.js";
+import { currentHandler, waitingFor } from "./handlers.js";
 import { followJob, type JobChunk, type JobFollowOptions, WAIT_MS } from "./job-output.js";
 import { Payload, type Sender, verified } from "./message.js";
 import type { Requests } from "./requests.js";
@@ -41,6 +42,8 @@ export interface SubmitOptions extends CallOptions {
   cron?: string | undefined;
   /** The time zone of `cron` and of a text in `at`. The default is UTC. */
   zone?: string | undefined;
+  /** The id of another job. If that job is cancelled or deleted, this agent cancels the new one too. */
+  tiedTo?: string | undefined;
 }
 
 /** The call has no time limit unless you give one. */
@@ -84,6 +87,11 @@ export interface Schedule {
 
 export interface JobsOptions extends CallOptions {
   state?: JobState | undefined;
+  serial?: string | number | undefined;
+  /** The id of the job that has submitted them. */
+  parent?: string | undefined;
+  /** Adds the beginning of each payload. */
+  payloads?: boolean | undefined;
   /** The most jobs to list. By default there is no limit. */
   limit?: number | undefined;
 }
@@ -113,6 +121,13 @@ export interface JobInfo {
   workerNode: string | undefined;
   progress: string | undefined;
   lastError: string | undefined;
+  /** Where the last error happened. Lists leave it out, and token users never see it. */
+  traceback?: string | undefined;
+  /** The id of the job whose handler has submitted this one. */
+  parent?: string | undefined;
+  /** The first 4 KiB of the payload, if the job is done or a list was asked for `payloads`. */
+  payloadStart?: Payload | undefined;
+  payloadBytes?: number | undefined;
   /** Lists have no headers, payloads or results. */
   headers: Headers;
   payload: Payload | undefined;
@@ -154,16 +169,8 @@ export class JobHandle {
    * Waits until the job has ended, also across reconnects, and without a limit unless you give one. Raises
    * `JobFailedError` unless the job is done.
    */
-  async result({ timeout = Infinity, signal }: CallOptions = {}): Promise<Payload> {
-    const subject = `$TIDINGS.job.wait.${this.id}`;
-    return this.#requests.repeat(`the job ${this.id}`, { timeout, signal }, async (signal) => {
-      const options = { timeout: WAIT_MS + this.#requests.timeout, signal, isPoll: true };
-      for (;;) {
-        const { state, result, last_error } = await this.#requests.call<answers.Job>(subject, `${WAIT_MS}ms`, options);
-        if (state === "done") return new StoredPayload(result ?? "");
-        if (state !== "waiting" && state !== "running") throw new JobFailedError(this.id, state, last_error);
-      }
-    });
+  async result(options: CallOptions = {}): Promise<Payload> {
+    return waitingFor(this.#requests, this.id, resultOf(this.#requests, this.id, options));
   }
 
   async info(options: CallOptions = {}): Promise<JobInfo> {
@@ -179,7 +186,10 @@ export class JobHandle {
     return infoOf(await this.#requests.call(`$TIDINGS.job.retry.${this.id}`, "", options));
   }
 
-  /** Lets a delayed job run now. A schedule starts an extra run, which the answer describes. */
+  /**
+   * Lets a delayed job run now. A schedule starts an extra run, which the answer describes. For a running job, this
+   * cancels the delay that follows its attempt. Raises `JobStateError` if the job has ended.
+   */
   async runNow(options: CallOptions = {}): Promise<JobInfo> {
     return infoOf(await this.#requests.call(`$TIDINGS.job.run.${this.id}`, "", options));
   }
@@ -211,6 +221,18 @@ export class SubmittedJob extends JobHandle {
   }
 }
 
+export function resultOf(requests: Requests, id: string, { timeout = Infinity, signal }: CallOptions): Promise<Payload> {
+  const subject = `$TIDINGS.job.wait.${id}`;
+  return requests.repeat(`the job ${id}`, { timeout, signal }, async (signal) => {
+    const options = { timeout: WAIT_MS + requests.timeout, signal, isPoll: true };
+    for (;;) {
+      const { state, result, last_error } = await requests.call<answers.Job>(subject, `${WAIT_MS}ms`, options);
+      if (state === "done") return new StoredPayload(result ?? "");
+      if (state !== "waiting" && state !== "running") throw new JobFailedError(id, state, last_error);
+    }
+  });
+}
+
 export async function submit(
   readers: StreamReaders,
   topic: string,
@@ -219,6 +241,8 @@ export async function submit(
 ): Promise<SubmittedJob> {
   const { at } = options;
   if (at instanceof Date && Number.isNaN(at.getTime())) throw invalid("the option `at` is an invalid date");
+  const tiedTo = options.tiedTo === undefined ? undefined : checked(options.tiedTo, "job id");
+  if (tiedTo && options.name !== undefined) throw invalid("a schedule cannot be tied to a job");
   const timing = {
     "Tidings-After": duration(options.after),
     "Tidings-At": at instanceof Date ? at.toISOString() : at,
@@ -230,6 +254,7 @@ export async function submit(
   const isTimed = Object.values(timing).some((value) => value !== undefined);
   // The runs of a schedule would extend one trace for ever.
   const headers = encodeHeaders(options.name === undefined ? traced(options.headers) : options.headers, {
+    "Tidings-Parent": options.name === undefined ? (tiedTo ?? currentHandler()?.job.id) : undefined,
     "Tidings-Key": options.key,
     "Tidings-Serial": options.serial,
     "Tidings-Copies": options.copies,
@@ -269,11 +294,16 @@ export async function listJobs(
   pattern: string | undefined,
   options: JobsOptions,
 ): Promise<Listing<JobInfo>> {
-  const { state, limit = Infinity } = options;
+  const { state, parent, payloads, limit = Infinity } = options;
+  const serial = options.serial?.toString();
+  // A node of release 0.5 ignores these filters. The serial keys of a token user begin with its name.
+  const isWanted = (job: answers.Job) =>
+    (!serial || `/${job.serial ?? ""}`.endsWith(`/${serial}`)) && (!parent || job.parent === parent.toLowerCase());
   let count = 0;
-  const isEnough = (page: answers.JobPage) => (count += page.jobs.length) >= limit;
-  const pages = await directory.pages("$TIDINGS.job.list", { pattern, state }, options, isEnough);
-  const jobs = listingOf(pages, (page) => page.jobs.map(infoOf));
+  const isEnough = (page: answers.JobPage) => (count += page.jobs.filter(isWanted).length) >= limit;
+  const request = { pattern, state, serial, parent, payloads };
+  const pages = await directory.pages("$TIDINGS.job.list", request, options, isEnough);
+  const jobs = listingOf(pages, (page) => page.jobs.filter(isWanted).map(infoOf));
   jobs.splice(limit);
   return jobs;
 }
@@ -306,6 +336,10 @@ function infoOf(job: answers.Job): JobInfo {
     waitsFor: job.waits_for,
     workerNode: job.worker_node,
     lastError: job.last_error,
+    traceback: job.traceback,
+    parent: job.parent,
+    payloadStart: job.payload_start === undefined ? undefined : new StoredPayload(job.payload_start),
+    payloadBytes: job.payload_bytes,
     headers: Object.fromEntries(job.headers?.toReversed() ?? []),
     payload: job.payload === undefined ? undefined : new StoredPayload(job.payload),
     result: job.result === undefined ? undefined : new StoredPayload(job.result),

@@ -5,6 +5,7 @@ import type { Connection } from "./connection.js";
 import { encode } from "./encoding.js";
 import { describe, DisconnectedError, invalid, TooLargeError, warn } from "./errors.js";
 import { headersOf } from "./requests.js";
+import { parse, type StandardSchema } from "./schemas.js";
 import { inTraceOf, traced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
 import { encodeHeaders, type Headers } from "./wire.js";
@@ -47,6 +48,14 @@ export abstract class Payload {
     } catch (cause) {
       throw invalid(`the payload is not JSON: ${describe(cause)}`, { cause });
     }
+  }
+
+  /**
+   * Reads JSON, and checks it with a schema. Raises `InvalidPayloadError`. If that error is about a worker's own job
+   * and leaves the handler, the job fails without further attempts.
+   */
+  parse<T>(schema: StandardSchema<T>): Promise<T> {
+    return parse(this.text(), schema);
   }
 
   toString(): string {

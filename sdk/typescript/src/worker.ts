@@ -6,11 +6,13 @@ import { type Connection, type Listener, STOP_TIMEOUT_MS } from "./connection.js
 import { ChunkEncoder, encode, type Encoded } from "./encoding.js";
 import * as errors from "./errors.js";
 import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js";
+import { currentHandler, Slots } from "./handlers.js";
 import type { Observer } from "./link.js";
 import { Envelope } from "./message.js";
-import { bytesOf, createContext, nextTurn } from "./runtime.js";
+import { bytesOf, inspect, nextTurn } from "./runtime.js";
+import type { StandardSchema } from "./schemas.js";
 import { inTraceOf } from "./tracing.js";
-import { type CallOptions, limited, Turns } from "./waiting.js";
+import { type CallOptions, limited } from "./waiting.js";
 import { checked, duration, encodeHeaders } from "./wire.js";
 
 export interface WorkerOptions extends CallOptions {
@@ -46,6 +48,7 @@ export class RetryAfter extends Error {
 
 /** A node keeps about this much of an error or a progress report. */
 const TEXT_LENGTH_MAX = 2_048;
+const TRACEBACK_LENGTH_MAX = 8_192;
 /** An attempt keeps this much of its output, to write it again after a resumption. Beyond that it cannot resume. */
 const OUTPUT_BYTES_MAX = 4 << 20;
 const CHUNK_OVERHEAD_BYTES = 64;
@@ -64,8 +67,10 @@ const copyOf = (data: Encoded) => (typeof data === "string" ? data : bytesOf(dat
 /** One attempt at a job. */
 export class Job extends Envelope {
   readonly id: string;
-  /** It is greater than 1 if a worker may have begun the job before. */
+  /** The number of this delivery. After a fault, two deliveries can have the same number. */
   readonly attempt: number;
+  /** Whether a worker may have begun the job before, or even finished it. If so, check for its effects first. */
+  readonly redelivered: boolean;
   readonly #connection: Connection;
   readonly #encoder = new ChunkEncoder();
   readonly #stopped = new AbortController();
@@ -81,12 +86,16 @@ export class Job extends Envelope {
   /** The job then goes back, whatever the handler answers. */
   #isGivenUp = false;
   #wasDetached = false;
+  /** The errors that its own payload has caused. */
+  readonly #invalid: unknown[] = [];
 
   /** @internal */
   constructor(received: Msg, connection: Connection) {
     super(received);
     this.id = this.header("Tidings-Job") ?? "";
     this.attempt = Number(this.header("Tidings-Attempt"));
+    // A node of release 0.5 cannot tell.
+    this.redelivered = this.header("Tidings-Redelivered") !== "false";
     this.#connection = connection;
     this.#reply = received.reply;
     this.#epoch = connection.link.epoch;
@@ -97,6 +106,21 @@ export class Job extends Envelope {
   /** Aborts when the job is cancelled, passes its deadline or goes to another worker, and when it cannot be resumed. */
   get signal(): AbortSignal {
     return this.#stopped.signal;
+  }
+
+  /** @internal */
+  override async parse<T>(schema: StandardSchema<T>): Promise<T> {
+    try {
+      return await super.parse(schema);
+    } catch (error) {
+      if (error instanceof errors.InvalidPayloadError) this.#invalid.push(error);
+      throw error;
+    }
+  }
+
+  /** @internal */
+  isInvalidBy(error: unknown): boolean {
+    return this.#invalid.includes(error);
   }
 
   /** Reports that the work goes on. The job's deadline begins again. */
@@ -249,9 +273,6 @@ export class Job extends Envelope {
 /** The workers of this process that take jobs, or still have some. */
 const workers = new Set<Worker>();
 
-/** The serial job whose handler is running. Other handlers go without, because a context slows down every promise. */
-const serialJob = createContext<Job>();
-
 /** The jobs that the agent's workers have. A connection has one subscription to the stops of all of them. */
 export class RunningJobs implements Observer {
   reportRefusal: (error: TidingsError) => void = () => {};
@@ -259,7 +280,7 @@ export class RunningJobs implements Observer {
   readonly refusal = new Promise<TidingsError>((resolve) => (this.reportRefusal = resolve));
   readonly #connection: Connection;
   readonly #jobs = new Map<string, Job>();
-  readonly #closers = new WeakSet<Job>();
+  readonly #closers = new WeakSet<object>();
   #isListening = false;
   #isFinishing = false;
   #isClosing = false;
@@ -287,17 +308,17 @@ export class RunningJobs implements Observer {
   }
 
   /** Runs the handler in a free slot, and answers the job. */
-  async run(job: Job, slots: Turns, handler: JobHandler): Promise<void> {
+  async run(job: Job, slots: Slots, handler: JobHandler): Promise<void> {
     if (this.#isClosing) return job.answer(".release", "");
     const key = `${job.id} ${job.attempt}`;
     this.#jobs.set(key, job);
     try {
       // The node counts slots for each connection, but a handler from an earlier one may still be running.
-      const result = await slots.run(job.signal, async () => {
+      const result = await slots.turns.run(job.signal, async () => {
         // The results of earlier jobs must reach the socket first, because this handler may block.
         await nextTurn();
         job.signal.throwIfAborted();
-        return inTraceOf(job, () => (job.isSerial ? serialJob.run(job, () => handler(job)) : handler(job)));
+        return inTraceOf(job, () => slots.run(job, () => handler(job)));
       });
       if (this.#isClosing) job.answer(".release", "");
       else answerResult(job, result);
@@ -314,7 +335,7 @@ export class RunningJobs implements Observer {
 
   /** A handler that closes the agent probably waits for that, so the agent must not wait for the handler. */
   excuseCaller(): void {
-    const job = serialJob.getStore();
+    const job = currentHandler()?.job;
     if (job) this.#closers.add(job);
     if (this.#isIdle()) this.#onIdle?.();
   }
@@ -367,7 +388,7 @@ export class RunningJobs implements Observer {
     for (const job of this.#jobs.values()) job.stop(disconnected("the agent is closed"));
     this.#jobs.clear();
     this.#onIdle?.();
-    for (const worker of this.#workers) workers.delete(worker);
+    for (const worker of this.#workers) worker.forget();
   }
 
   get #workers(): Worker[] {
@@ -394,19 +415,31 @@ function answerFailure(job: Job, error: unknown, retry: ".fail" | ".release" = "
   // An `AbortError` has the signal's reason as its cause.
   const causes = [error, (error as Error | undefined)?.cause];
   // A retry would write the answer that a reader has stopped.
-  const isRejected = error instanceof Reject || causes.some((cause) => cause instanceof errors.StreamStoppedError);
+  const isRejected =
+    error instanceof Reject ||
+    causes.some((cause) => cause instanceof errors.StreamStoppedError || job.isInvalidBy(cause));
   // The restart of a node must not use up the job's attempts.
   if (causes.some((cause) => job.isInterruptedBy(cause))) retry = ".release";
   if (!isRejected && !job.signal.aborted) {
     const cause = (error instanceof Error && error.stack) || describe(error);
     warn(`attempt ${job.attempt} at the job ${job.id} on ${job.topic} has failed: ${cause}`);
   }
-  try {
-    job.answer(isRejected ? ".reject" : retry, describe(error).slice(0, TEXT_LENGTH_MAX));
-  } catch {
-    // The node's payload limit is smaller than the text.
-    job.answer(isRejected ? ".reject" : retry, "");
+  const text = summary(error).slice(0, TEXT_LENGTH_MAX);
+  const traceback = { "Tidings-Traceback": JSON.stringify(inspect(error).slice(0, TRACEBACK_LENGTH_MAX)) };
+  const answers = [[text, traceback], [text], [""]] as const;
+  for (const [data, headers] of answers) {
+    try {
+      return job.answer(isRejected ? ".reject" : retry, data, encodeHeaders(headers));
+    } catch {
+      // The node's payload limit is smaller than this answer.
+    }
   }
+}
+
+/** The message of an `AggregateError` says nothing, so its inner errors follow. */
+function summary(error: unknown): string {
+  const inner = error instanceof AggregateError ? error.errors.map(describe) : [];
+  return inner.length > 0 ? `${describe(error)}: ${[...new Set(inner)].join("; ")}` : describe(error);
 }
 
 /** Gets jobs until it is stopped or the agent closes. */
@@ -415,6 +448,7 @@ export class Worker implements AsyncDisposable {
   readonly connection: Connection;
   readonly #pattern: string;
   readonly #handler: JobHandler;
+  readonly #slots: Slots;
   readonly #listener: Listener;
   readonly #running = new Set<Promise<void>>();
   #refusal: TidingsError | undefined;
@@ -455,7 +489,7 @@ export class Worker implements AsyncDisposable {
     if (!Number.isSafeInteger(slotCount) || slotCount < 1)
       throw invalid(`slots must be a whole number from 1 on, not ${slotCount}`);
     if (typeof handler !== "function") throw invalid("a worker needs a function that handles its jobs");
-    const slots = new Turns(slotCount);
+    const slots = (this.#slots = new Slots(pattern, slotCount));
     this.connection = connection;
     this.#pattern = pattern;
     this.#handler = handler;
@@ -487,11 +521,18 @@ export class Worker implements AsyncDisposable {
   async #stop(): Promise<void> {
     await this.unsubscribe();
     await Promise.all(this.#running);
+    this.forget();
+  }
+
+  /** @internal */
+  forget(): void {
+    this.#slots.close();
     workers.delete(this);
   }
 
   /** @internal */
   unsubscribe(): Promise<void> {
+    this.#slots.close();
     return (this.#unsubscribed ??= this.connection.drain(this.#listener));
   }
 

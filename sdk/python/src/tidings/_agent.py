@@ -23,6 +23,7 @@ from ._claims import Claim, Claims
 from ._connection import STOP_SECONDS, Connection, Deadlines
 from ._detours import Detours
 from ._gaps import GapHandler
+from ._handlers import current_handler
 from ._headers import encode_headers
 from ._jobs import JobChanges, JobHandle, JobInfo, JobState, SubmittedJob
 from ._link.dialer import Dialer
@@ -35,6 +36,7 @@ from ._stream_names import FoundStream
 from ._stream_writers import StreamWriter, open_stream
 from ._streams import StreamReader, Streams
 from ._subscriptions import Subscription, Subscriptions
+from ._ties import Ties
 from ._tokens import TokenRenewal
 from ._tracing import with_trace
 from ._watches import Watch, WatchEvent
@@ -85,6 +87,7 @@ class Agent:
         self._detours = Detours(connection)
         self._directory = Directory(connection)
         self._streams = Streams(connection, on_gap)
+        self._ties = Ties(self._streams)
         self._workers = Workers(connection, self._resumer)
         self._awaits_claims: asyncio.Future[None] = connection.loop.create_future()
         """Resolves when only claims keep the agent of a stopping program open."""
@@ -353,6 +356,7 @@ class Agent:
         every: float | timedelta | None = None,
         cron: str | None = None,
         zone: str | tzinfo | None = None,
+        tied_to: str | None = None,
         timeout: float | None = None,
     ) -> SubmittedJob:
         """Submits a job, and returns when it is stored. With a `key`, an interrupted submission is repeated.
@@ -361,8 +365,14 @@ class Agent:
 
         `after` or `at` delays the job. With a `name` and `every` or `cron` it is a schedule, and replaces the one of
         that name. `zone` is the time zone of `cron` and of a text in `at`, by default UTC.
+
+        `tied_to` is the id of another job. If that job is cancelled or deleted, this agent cancels the new one too.
         """
+        if tied_to is not None and name is not None:
+            raise InvalidError("a schedule cannot be tied to a job")
+        handler = None if name else current_handler()
         options = {
+            "Tidings-Parent": tied_to or (handler.job_id if handler else None),
             "Tidings-Key": key,
             "Tidings-Serial": str(serial) if isinstance(serial, int | UUID) else serial,
             "Tidings-Copies": None if copies is None else str(copies),
@@ -390,7 +400,8 @@ class Agent:
         subject = f"$TIDINGS.job.{verb}.{checked_name(topic)}"
         is_repeatable = key is not None or name is not None
         end = self._connection.deadline(timeout)
-        return await _jobs.submit(self._streams, subject, encode(payload), block, is_repeatable, end)
+        submit = functools.partial(_jobs.submit, self._streams, subject, encode(payload), block, is_repeatable, end)
+        return await (submit() if tied_to is None else self._ties.submit(tied_to, submit))
 
     def job(self, id: str) -> JobHandle:
         """Refers to a job that was submitted earlier, or by somebody else."""
@@ -401,12 +412,18 @@ class Agent:
         pattern: str | None = None,
         *,
         state: JobState | None = None,
+        serial: str | int | UUID | None = None,
+        parent: str | None = None,
+        payloads: bool = False,
         limit: int | None = None,
         timeout: float | None = None,
     ) -> Listing[JobInfo]:
-        """Lists the jobs on all nodes."""
-        options = {name: value for name, value in {"pattern": pattern, "state": state}.items() if value is not None}
-        return await self._directory.collect("$TIDINGS.job.list", _jobs.jobs_in, options, timeout, limit)
+        """Lists the jobs on all nodes. `parent` selects those that one job has submitted."""
+        key = None if serial is None else str(serial)
+        given = {"pattern": pattern, "state": state, "serial": key, "parent": parent, "payloads": payloads}
+        options = {name: value for name, value in given.items() if value is not None}
+        jobs_in = functools.partial(_jobs.jobs_in, serial=key, parent=parent)
+        return await self._directory.collect("$TIDINGS.job.list", jobs_in, options, timeout, limit)
 
     async def cancel_jobs(
         self,

@@ -6,6 +6,7 @@ from typing import Self
 from . import _answers, errors
 from ._chunks import Chunk
 from ._gaps import Gap, GapHandler, report
+from ._handlers import waiting_for
 from ._streams import StreamReader, Streams
 from ._wire import bytes_from_json, duration, encode
 
@@ -55,6 +56,10 @@ class JobReader:
         return self
 
     async def __anext__(self) -> JobChunk:
+        with waiting_for(self._streams.connection, self.id):
+            return await self._next()
+
+    async def _next(self) -> JobChunk:
         while not self._has_ended:
             if self._reader and (chunk := await self._read(self._reader)):
                 return chunk

@@ -9,6 +9,7 @@ from typing import Any, Literal, Self
 from . import _answers, errors
 from ._connection import Connection
 from ._gaps import GapHandler
+from ._handlers import waiting_for
 from ._headers import Headers
 from ._job_output import PASSING_ERRORS, WAIT_SECONDS, JobReader
 from ._messages import Payload, Sender
@@ -105,6 +106,13 @@ class JobInfo:
     serial: str | None = None
     waits_for: str | None = None
     """If the job waits for its turn, the id of the job with the same serial key that is running or goes next."""
+    parent: str | None = None
+    """The id of the job whose handler has submitted this one."""
+    traceback: str | None = None
+    """Where the last error happened. Lists leave it out, and token users never see it."""
+    payload_start: Payload | None = None
+    """The first 4 KiB of the payload, if the job is done or a list was asked for `payloads`."""
+    payload_bytes: int | None = None
 
     @classmethod
     def _of(cls, fields: _answers.Job) -> Self:
@@ -133,6 +141,10 @@ class JobInfo:
             runs=ScheduleRuns._of(fields["runs"]) if "runs" in fields else None,
             serial=fields.get("serial"),
             waits_for=fields.get("waits_for"),
+            parent=fields.get("parent"),
+            traceback=fields.get("traceback"),
+            payload_start=Payload(bytes_from_json(fields["payload_start"])) if "payload_start" in fields else None,
+            payload_bytes=fields.get("payload_bytes"),
         )
 
 
@@ -140,8 +152,14 @@ def _time(unix_ms: int) -> datetime:
     return datetime.fromtimestamp(unix_ms / 1000, UTC)
 
 
-def jobs_in(page: _answers.JobPage) -> list[JobInfo]:
-    return [JobInfo._of(job) for job in page["jobs"]]
+def jobs_in(page: _answers.JobPage, serial: str | None, parent: str | None) -> list[JobInfo]:
+    """Filters again, because a node of release 0.5 does not. The serial keys of a token user begin with its name."""
+    return [
+        JobInfo._of(job)
+        for job in page["jobs"]
+        if (not serial or f"/{job.get('serial', '')}".endswith(f"/{serial}"))
+        and (not parent or job.get("parent") == parent.lower())
+    ]
 
 
 class JobHandle:
@@ -164,6 +182,10 @@ class JobHandle:
 
     async def result(self, timeout: float | None = None) -> Payload:
         """Waits until the job has ended, by default without a time limit. Raises `JobFailedError` unless it is done."""
+        with waiting_for(self._connection, self.id):
+            return await self._result(timeout)
+
+    async def _result(self, timeout: float | None) -> Payload:
         connection = self._connection
         end = math.inf if timeout is None else connection.deadline(timeout)
 
@@ -201,7 +223,10 @@ class JobHandle:
         return await self._change("retry", timeout)
 
     async def run_now(self, *, timeout: float | None = None) -> JobInfo:
-        """Lets a delayed job run now. A schedule starts an extra run, which the answer describes."""
+        """Lets a delayed job run now. A schedule starts an extra run, which the answer describes.
+
+        For a running job, this cancels the delay that follows its attempt. Raises `JobStateError` if the job has ended.
+        """
         return await self._change("run", timeout)
 
     async def delete(self, *, timeout: float | None = None) -> JobInfo:

@@ -4,13 +4,16 @@ import json
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Self
+from typing import Any, Self, TypeVar, overload
 
+from . import _models
 from ._connection import Connection
 from ._headers import Headers, decode_headers, encode_headers
 from ._tracing import trace_of, with_trace
 from ._wire import encode, logger
 from .errors import DisconnectedError, InvalidError
+
+T = TypeVar("T")
 
 _ACK_PREFIX = "$TIDINGS.ack."
 
@@ -32,7 +35,7 @@ class Sender:
 
 
 class Payload:
-    """Bytes that can also be read as text or as JSON."""
+    """Bytes that can also be read as text, as JSON or as a model."""
 
     __slots__ = ("data",)
 
@@ -44,6 +47,17 @@ class Payload:
 
     def json(self) -> Any:
         return json.loads(self.data)
+
+    @overload
+    def parse(self, model: type[T]) -> T: ...
+    @overload
+    def parse(self, model: Any) -> Any: ...
+    def parse(self, model: Any) -> Any:
+        """Reads JSON as a Pydantic model, or as another type that Pydantic knows. Raises `InvalidPayloadError`.
+
+        If that error is about a worker's own job and leaves the handler, the job fails without further attempts.
+        """
+        return _models.parse(self.data, model)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.data[:80]!r})"

@@ -17,6 +17,7 @@ from typing import Any
 from uuid import UUID
 
 from ._answers import JobBytes
+from ._models import plain_model
 from .errors import InvalidError
 
 logger = logging.getLogger("tidings")
@@ -45,7 +46,7 @@ def _plain_value(value: Any) -> Any:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)
     if hasattr(value, "model_dump"):  # a model of Pydantic
-        return value.model_dump(mode="json")
+        return plain_model(value)
     match value:
         case date() | time():
             return value.isoformat()

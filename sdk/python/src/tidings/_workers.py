@@ -11,10 +11,12 @@ import os
 import weakref
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, overload
 
 from . import _answers, errors
 from ._connection import STOP_SECONDS, Connection, Deadlines, Listener, Observer
+from ._failures import cause_of, summary, traceback_header
+from ._handlers import Slots
 from ._headers import encode_headers
 from ._messages import Delivery
 from ._resuming import POLL_SECONDS, Resumer
@@ -23,7 +25,7 @@ from ._tracing import trace_of
 from ._wire import checked_name, duration, encode, logger
 from .errors import DisconnectedError, InvalidError, Reject, RetryAfter, TidingsError, TooLargeError
 
-E = TypeVar("E", bound=BaseException)
+T = TypeVar("T")
 
 SLOTS_MAX = 4096
 TEXT_CHARACTERS_MAX = 2048
@@ -41,7 +43,7 @@ _sids = map("r{}".format, itertools.count(1))
 class Job(Delivery):
     """One attempt at a job, as its worker gets it."""
 
-    __slots__ = ("_interrupt", "_is_abandoned", "_kept", "_kept_bytes", "_outcome", "_reports", "_resumer")
+    __slots__ = ("_interrupt", "_invalid", "_is_abandoned", "_kept", "_kept_bytes", "_outcome", "_reports", "_resumer")
 
     def __init__(self, workers: "Workers", topic: str, reply: str, data: bytes, headers: bytes) -> None:
         super().__init__(workers.connection, topic, reply, data, headers)
@@ -54,6 +56,8 @@ class Job(Delivery):
         """The last report of each kind, by the suffix of its subject."""
         self._outcome: _Outcome | None = None
         self._is_abandoned = False
+        self._invalid: list[errors.InvalidPayloadError] = []
+        """The errors that its own payload has caused."""
         self._interrupt: Callable[[], None] | None = None
         """Cancels the handler. It is set once the handler has lost a connection."""
 
@@ -63,8 +67,24 @@ class Job(Delivery):
 
     @property
     def attempt(self) -> int:
-        """The number of this delivery. If it is greater than 1, a worker may have begun the job before."""
+        """The number of this delivery. After a fault, two deliveries can have the same number."""
         return int(self.headers["Tidings-Attempt"])
+
+    @property
+    def redelivered(self) -> bool:
+        """Whether a worker may have begun the job before, or even finished it. If so, check for its effects first."""
+        return self.headers.get("Tidings-Redelivered") != "false"  # A node of release 0.5 cannot tell.
+
+    @overload
+    def parse(self, model: type[T]) -> T: ...
+    @overload
+    def parse(self, model: Any) -> Any: ...
+    def parse(self, model: Any) -> Any:
+        try:
+            return super().parse(model)
+        except errors.InvalidPayloadError as error:
+            self._invalid.append(error)
+            raise
 
     async def progress(self, text: str = "", *, timeout: float | None = None) -> None:
         """Reports that the work goes on, which restarts the job's deadline. The text appears in its description."""
@@ -124,6 +144,12 @@ class Job(Delivery):
         if not self._outcome:
             self._outcome = _RELEASE if self._is_abandoned else (suffix, data, headers)
             self._send_outcome()
+
+    def _fail(self, suffix: str, text: str, error: BaseException) -> None:
+        data = _shortened(text)
+        headers = encode_headers({"Tidings-Traceback": traceback_header(error)})
+        fits = len(data) + len(headers) <= self._connection.link.session.max_payload
+        self._answer(suffix, data, headers if fits else b"")
 
     def _send_outcome(self) -> None:
         if self._outcome and self._is_current:
@@ -204,6 +230,7 @@ class Worker(Observer):
         self._error: TidingsError | None = None
         # After a reconnect, the node sends new jobs while the cancelled handlers may still be cleaning up.
         self._slots = asyncio.Semaphore(slots)
+        self._handlers = Slots(pattern, slots)
         self._running: dict[asyncio.Task[bytes], Job] = {}
         self._interrupted: set[asyncio.Task[bytes]] = set()
         self._is_replaced = False
@@ -239,6 +266,7 @@ class Worker(Observer):
         await asyncio.wait([self._starting])
         connection = self._connection
         connection.stop_listening(self._listener)
+        self._handlers.close()
         with contextlib.suppress(TidingsError):
             await connection.round_trip(connection.deadline())
         connection.forget(self._listener)
@@ -278,7 +306,7 @@ class Worker(Observer):
 
     async def _run(self, job: Job) -> bytes:
         async with self._slots, joining_threads():
-            with trace_of(job.headers):
+            with trace_of(job.headers), self._handlers.running(job.id):
                 outcome = self.handler(job)
                 result = await outcome if inspect.isawaitable(outcome) else outcome
         return self._encode_result(job, result)
@@ -307,19 +335,22 @@ class Worker(Observer):
         except RetryAfter as retry:
             job._answer(".release", b"", encode_headers({"Tidings-After": duration(retry.seconds)}))
         except Reject as reject:
-            job._answer(".reject", _shortened(str(reject)))
+            job._fail(".reject", str(reject), reject)
         except BaseException as error:
             # Another attempt would write the answer that somebody has just stopped.
-            if stop := _cause_of(error, errors.StreamStoppedError):
-                return job._answer(".reject", _shortened(f"{type(stop).__name__}: {stop}"))
+            if stop := cause_of(error, errors.StreamStoppedError):
+                return job._answer(".reject", _shortened(summary(stop)))
             if was_interrupted:
                 return job._answer(".release", b"")
+            if (invalid := cause_of(error, errors.InvalidPayloadError)) and invalid in job._invalid:
+                logger.warning("the job %s has failed, and is not retried: %s", job.id, invalid)
+                return job._fail(".reject", summary(invalid), error)
             logger.warning("attempt %d at the job %s has failed", job.attempt, job.id, exc_info=error)
-            if job._interrupt and _cause_of(error, DisconnectedError):  # The outage is not the job's fault.
+            if job._interrupt and cause_of(error, DisconnectedError):  # The outage is not the job's fault.
                 return job._answer(".release", b"")
             if self._workers.is_finishing:  # systemd also sends its signal to the handler's child processes.
                 return job._answer(".release", b"")
-            job._answer(".fail", _shortened(f"{type(error).__name__}: {error}".removesuffix(": ")))
+            job._fail(".fail", summary(error), error)
 
     def _other_tasks(self) -> list[asyncio.Task[bytes]]:
         """Returns the handlers that run, except for one that is calling this method."""
@@ -343,6 +374,7 @@ class Worker(Observer):
             job._detach(functools.partial(self._interrupt, task))
 
     def _on_closed(self, error: TidingsError | None) -> None:
+        self._handlers.close()
         self._interrupt_others()
 
 
@@ -426,21 +458,6 @@ def _redefines(new: JobHandler, old: JobHandler) -> bool:
     if is_in_same_file and code.co_firstlineno != old_code.co_firstlineno:
         return False
     return (new.__module__, code.co_qualname) == (old.__module__, old_code.co_qualname)
-
-
-def _cause_of(failure: BaseException, kind: type[E]) -> E | None:
-    """Finds an error of some kind that has caused a failure, even if a task group or a library has wrapped it."""
-    pending = [failure]
-    seen = set()
-    while pending:
-        error = pending.pop()
-        if isinstance(error, kind):
-            return error
-        if id(error) not in seen:
-            seen.add(id(error))
-            pending += filter(None, [error.__cause__, error.__context__])
-            pending += error.exceptions if isinstance(error, BaseExceptionGroup) else ()
-    return None
 
 
 def _shortened(text: str) -> bytes:

@@ -25,6 +25,10 @@ class InvalidError(TidingsError, ValueError):
     code = "invalid"
 
 
+class InvalidPayloadError(InvalidError):
+    """A payload does not fit the model with which it was read. The message names the fields."""
+
+
 class DeniedError(TidingsError):
     """The credentials are wrong, or the agent's role forbids the operation."""
 

@@ -23,6 +23,7 @@ export const types: Record<keyof typeof runtime.types, (value: unknown) => boole
 };
 
 export function inspect(value: unknown): string {
+  if (value instanceof Error) return value.stack ?? String(value);
   try {
     return typeof value === "object" ? JSON.stringify(value) : String(value);
   } catch {

@@ -6,13 +6,15 @@ import functools
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Self
+from typing import Any, Self, TypeVar, overload
 
 import tidings
 
 from .._threads import run_into, tracked
 from .._workers import JobHandler, calling_handler
 from ._wrapper import Reader, Wrapper, blocking, returning
+
+T = TypeVar("T")
 
 
 class JobReader(Reader[tidings.JobChunk]):
@@ -50,6 +52,7 @@ class Job(Wrapper[tidings.Job], tidings.Payload):
 
     id: str
     attempt: int
+    redelivered: bool
     data: bytes
     topic: str
     headers: tidings.Headers
@@ -62,6 +65,13 @@ class Job(Wrapper[tidings.Job], tidings.Payload):
         super().__init__(inner)
         self.stopped: threading.Event = threading.Event()
         """Is set when the job is taken from the worker. The handler should then return, and its result is ignored."""
+
+    @overload
+    def parse(self, model: type[T]) -> T: ...
+    @overload
+    def parse(self, model: Any) -> Any: ...
+    def parse(self, model: Any) -> Any:
+        return self._inner.parse(model)
 
 
 class Worker(Wrapper[tidings.Worker]):
