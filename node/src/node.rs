@@ -510,8 +510,8 @@ impl Node {
             self.transport().is_some() && listen.port() != 0 && data_dir.is_none();
         move || {
             let view = membership.view();
+            let nodes = view.nodes();
             let have_all_answered = || {
-                let nodes = view.nodes();
                 let is_live = |seed: &SocketAddr| {
                     nodes.iter().any(|node| node.live && node.run.addr == *seed)
                 };
@@ -520,8 +520,12 @@ impl Node {
                     .chain(&*search.addrs().borrow())
                     .all(is_live)
             };
-            match view.has_live_peer() {
-                true => began.elapsed() >= SEEDS_WAIT || is_enough(&view) && have_all_answered(),
+            // The peers that it has found may have left meanwhile.
+            match nodes.iter().any(|node| !node.is_self) {
+                true => {
+                    began.elapsed() >= SEEDS_WAIT
+                        || view.has_live_peer() && is_enough(&view) && have_all_answered()
+                }
                 false if may_have_forgotten => began.elapsed() >= SEARCH_MAX,
                 false => search.is_over(false),
             }

@@ -383,11 +383,17 @@ impl Claims {
             "expired" => (claim.safe_until() <= now).then_some("claim expired"),
             "draining" | "ended" => (!claim.has_node(truth)).then_some("claim drained"),
             "superseded" => {
-                // Of the same claim, only a resumption that the agent has left unfinished can win.
+                // Of the same claim, a ticket can win only if the agent has left it unfinished, or it was out of reach at the resumption.
                 let may_win = |rival: &History| {
                     let is_older = claim.fence.is_none_or(|fence| rival.fence < Some(fence));
+                    let is_unknown = !self.contacts.were_connected(
+                        claim.run,
+                        rival.run,
+                        claim.entered.saturating_sub(CATCHING_UP)..claim.entered,
+                    );
                     rival.fence == winner
-                        && (is_older || rival.fence == claim.fence && rival.held.is_none())
+                        && (is_older
+                            || rival.fence == claim.fence && (rival.held.is_none() || is_unknown))
                         && claim.held <= Some(rival.kept_until())
                 };
                 self.rivals(claim)

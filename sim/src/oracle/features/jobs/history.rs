@@ -110,9 +110,15 @@ impl History {
         self.delete_requests > 0
     }
 
-    /// Returns whether the key has given a new job after its only deletion.
+    /// Returns whether the key has given a new job after the deletion of its only job.
     pub(super) fn is_key_reused(&self, faults: &Faults) -> bool {
-        self.delete_requests == 1
+        let earlier = self
+            .submits
+            .iter()
+            .filter(|submit| Some(submit.at) <= self.deleted);
+        let earlier_jobs =
+            earlier.filter(|submit| submit.receipt.is_none_or(|receipt| !receipt.is_duplicate));
+        (self.delete_requests, earlier_jobs.count()) == (1, 1)
             && self.submits.iter().any(|submit| {
                 // A node that cannot hear of the deletion may still find the deleted job.
                 let is_new = |receipt: Receipt| {
