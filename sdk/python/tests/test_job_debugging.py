@@ -102,3 +102,48 @@ def test_invalid_payload_fails_its_job_at_once_but_an_invalid_result_does_not(se
         with pytest.raises(tidings.JobFailedError, match="not a valid Order: count: "):
             invalid.result()
         assert invalid.info().attempt == 1
+
+
+async def test_worker_of_a_tied_child_cancels_it_if_its_submitter_has_ended(servers):
+    async with tidings.connect(servers[0]) as boss:
+        parents = [await boss.submit("orphans.parent") for _ in range(2)]
+        async with tidings.connect(servers[1]) as submitter:
+            children = [(await submitter.submit("orphans.child", tied_to=parent.id)).id for parent in parents]
+        await parents[0].cancel()
+        begun = asyncio.Queue()
+
+        @boss.worker("orphans.child")
+        async def work(job):
+            begun.put_nowait(job.id)
+            await asyncio.Event().wait()
+
+        assert await begun.get() == children[1]
+        await parents[1].cancel()
+        for child in children:
+            with pytest.raises(tidings.JobFailedError, match="cancelled") as end:
+                await boss.job(child).result(30)
+            assert end.value.state == "cancelled"
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        return self.message
+
+
+@pytest.mark.parametrize(
+    ("error", "attempts"),
+    [(Unprintable(), 2), (ValueError("x" * 100_000), 2), (ExceptionGroup("group", [tidings.Reject("no")]), 1)],
+)
+async def test_odd_exception_ends_its_attempt_and_keeps_its_place(servers, error, attempts):
+    async with tidings.connect(servers[0]) as agent:
+
+        @agent.worker("odd")
+        async def odd_handler(job):
+            raise error
+
+        job = await agent.submit("odd", attempts=2, backoff=0)
+        with pytest.raises(tidings.JobFailedError):
+            await job.result(30)
+        info = await job.info()
+        assert info.attempt == attempts
+        assert "in odd_handler" in info.traceback

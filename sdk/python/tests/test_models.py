@@ -3,6 +3,7 @@ import json
 import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, Field, computed_field
 from pydantic.alias_generators import to_camel
+from pydantic.dataclasses import dataclass
 
 import tidings
 from tidings._wire import encode
@@ -51,3 +52,11 @@ def test_class_reads_back_the_model_that_was_sent(model):
 
 def test_payload_that_its_class_reads_by_name_has_the_names_of_the_fields():
     assert encode(Tolerant(dryRun=True)) == b'{"dry_run":true}'
+
+
+def test_dataclass_with_aliases_reads_back():
+    @dataclass(config=ConfigDict(alias_generator=to_camel))
+    class Order:
+        order_id: int = 0
+
+    assert tidings.Payload(encode(Order(orderId=7))).parse(Order).order_id == 7

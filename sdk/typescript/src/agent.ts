@@ -103,7 +103,7 @@ export class Agent implements AsyncDisposable {
     this.#directory = new Directory(connection.requests);
     this.#streamReaders = new StreamReaders(connection);
     this.#ties = new Ties(connection);
-    this.#runningJobs = new RunningJobs(connection);
+    this.#runningJobs = new RunningJobs(connection, this.#ties);
   }
 
   /** The NATS client beneath. */

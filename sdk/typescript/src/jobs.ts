@@ -3,7 +3,7 @@
 import type * as answers from "./answers.js";
 import { type Listing, listingOf, type Directory } from "./directory.js";
 import { encode } from "./encoding.js";
-import { invalid, JobFailedError } from "./errors.js";
+import { describe, invalid, JobFailedError } from "./errors.js";
 import { currentHandler, waitingFor } from "./handlers.js";
 import { followJob, type JobChunk, type JobFollowOptions, WAIT_MS } from "./job-output.js";
 import { Payload, type Sender, verified } from "./message.js";
@@ -42,7 +42,7 @@ export interface SubmitOptions extends CallOptions {
   cron?: string | undefined;
   /** The time zone of `cron` and of a text in `at`. The default is UTC. */
   zone?: string | undefined;
-  /** The id of another job. If that job is cancelled or deleted, this agent cancels the new one too. */
+  /** The id of another job. If that job is cancelled, the new one is cancelled too. */
   tiedTo?: string | undefined;
 }
 
@@ -221,6 +221,8 @@ export class SubmittedJob extends JobHandle {
   }
 }
 
+export const isJobId = (text: string): boolean => /^[0-9a-f]{32}$/i.test(text);
+
 export function resultOf(requests: Requests, id: string, { timeout = Infinity, signal }: CallOptions): Promise<Payload> {
   const subject = `$TIDINGS.job.wait.${id}`;
   return requests.repeat(`the job ${id}`, { timeout, signal }, async (signal) => {
@@ -241,7 +243,8 @@ export async function submit(
 ): Promise<SubmittedJob> {
   const { at } = options;
   if (at instanceof Date && Number.isNaN(at.getTime())) throw invalid("the option `at` is an invalid date");
-  const tiedTo = options.tiedTo === undefined ? undefined : checked(options.tiedTo, "job id");
+  const { tiedTo } = options;
+  if (tiedTo !== undefined && !isJobId(tiedTo)) throw invalid(`tiedTo takes the id of a job, not ${describe(tiedTo)}`);
   if (tiedTo && options.name !== undefined) throw invalid("a schedule cannot be tied to a job");
   const timing = {
     "Tidings-After": duration(options.after),
@@ -255,6 +258,7 @@ export async function submit(
   // The runs of a schedule would extend one trace for ever.
   const headers = encodeHeaders(options.name === undefined ? traced(options.headers) : options.headers, {
     "Tidings-Parent": options.name === undefined ? (tiedTo ?? currentHandler()?.job.id) : undefined,
+    "Tidings-Tied": tiedTo && "true",
     "Tidings-Key": options.key,
     "Tidings-Serial": options.serial,
     "Tidings-Copies": options.copies,

@@ -1,8 +1,9 @@
 /** Cancels the jobs that are tied to a job, when that job is cancelled. */
 
-import { describe, JobFailedError, JobStateError, UnknownTargetError, warn } from "./errors.js";
-import { resultOf } from "./jobs.js";
+import type { Job } from "./answers.js";
 import type { Connection } from "./connection.js";
+import { describe, JobFailedError, JobStateError, UnknownTargetError, warn } from "./errors.js";
+import { isJobId, resultOf } from "./jobs.js";
 
 export class Ties {
   readonly #connection: Connection;
@@ -17,6 +18,17 @@ export class Ties {
     const children = this.#children.get(parent);
     if (children) children.add(child);
     else void this.#watch(parent, new Set([child]));
+  }
+
+  /** Ties a job that a worker has got, because its submitter may have ended. Returns whether the job may run. */
+  async admit(parent: string, child: string): Promise<boolean> {
+    // The parent may be forgotten, or this agent may not see it.
+    const get = () => this.#connection.requests.query<Job>(`$TIDINGS.job.get.${parent}`, "", {});
+    const job = isJobId(parent) && (await get().catch(() => {}));
+    if (!job) return true;
+    if (job.state === "cancelled") await this.#cancel(child);
+    else this.add(parent, child);
+    return job.state !== "cancelled";
   }
 
   async #watch(parent: string, children: Set<string>): Promise<void> {

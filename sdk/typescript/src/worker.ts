@@ -11,6 +11,7 @@ import type { Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import { bytesOf, inspect, nextTurn } from "./runtime.js";
 import type { StandardSchema } from "./schemas.js";
+import type { Ties } from "./ties.js";
 import { inTraceOf } from "./tracing.js";
 import { type CallOptions, limited } from "./waiting.js";
 import { checked, duration, encodeHeaders } from "./wire.js";
@@ -160,6 +161,11 @@ export class Job extends Envelope {
   }
 
   /** @internal */
+  get tiedTo(): string | undefined {
+    return this.header("Tidings-Tied") && this.header("Tidings-Parent");
+  }
+
+  /** @internal */
   get isSerial(): boolean {
     return this.header("Tidings-Stop-Timeout") !== undefined;
   }
@@ -279,6 +285,7 @@ export class RunningJobs implements Observer {
   /** Resolves with the first refusal that ends a running worker. */
   readonly refusal = new Promise<TidingsError>((resolve) => (this.reportRefusal = resolve));
   readonly #connection: Connection;
+  readonly #ties: Ties;
   readonly #jobs = new Map<string, Job>();
   readonly #closers = new WeakSet<object>();
   #isListening = false;
@@ -288,8 +295,9 @@ export class RunningJobs implements Observer {
   #stopped: Promise<void> | undefined;
   #onIdle: (() => void) | undefined;
 
-  constructor(connection: Connection) {
+  constructor(connection: Connection, ties: Ties) {
     this.#connection = connection;
+    this.#ties = ties;
   }
 
   listen(): void {
@@ -317,6 +325,8 @@ export class RunningJobs implements Observer {
       const result = await slots.turns.run(job.signal, async () => {
         // The results of earlier jobs must reach the socket first, because this handler may block.
         await nextTurn();
+        const parent = job.tiedTo;
+        if (parent && !(await this.#ties.admit(parent, job.id))) throw new Reject("its parent is cancelled");
         job.signal.throwIfAborted();
         return inTraceOf(job, () => slots.run(job, () => handler(job)));
       });
@@ -425,7 +435,9 @@ function answerFailure(job: Job, error: unknown, retry: ".fail" | ".release" = "
     warn(`attempt ${job.attempt} at the job ${job.id} on ${job.topic} has failed: ${cause}`);
   }
   const text = summary(error).slice(0, TEXT_LENGTH_MAX);
-  const traceback = { "Tidings-Traceback": JSON.stringify(inspect(error).slice(0, TRACEBACK_LENGTH_MAX)) };
+  // A long message would push the frames out.
+  const places = inspect(error).replace(describe(error), () => describe(error).slice(0, TEXT_LENGTH_MAX));
+  const traceback = { "Tidings-Traceback": JSON.stringify(places.slice(0, TRACEBACK_LENGTH_MAX)) };
   const answers = [[text, traceback], [text], [""]] as const;
   for (const [data, headers] of answers) {
     try {

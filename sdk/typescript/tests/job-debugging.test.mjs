@@ -64,3 +64,15 @@ test("an invalid payload fails its job at once, and names the field", async (t) 
   await assert.rejects(invalid.result(PATIENCE), /items\.0\.count: /);
   assert.equal((await invalid.info()).attempt, 1);
 });
+
+test("the worker of a tied child cancels it if its submitter has ended", async (t) => {
+  const [agent, submitter] = [await agentFor(t, node.client), await agentFor(t, node.client)];
+  const parent = await agent.submit("orphans.parent");
+  const { id } = await submitter.submit("orphans.child", "", { tiedTo: parent.id });
+  await submitter.close();
+  await parent.cancel();
+  const handler = t.mock.fn();
+  await agent.worker("orphans.child", handler);
+  await assert.rejects(agent.job(id).result(PATIENCE), { state: "cancelled" });
+  assert.equal(handler.mock.callCount(), 0);
+});

@@ -134,10 +134,15 @@ impl User {
 /// Returns the owner of an account, for an identity of which only the name is known.
 #[cfg(feature = "jobs")]
 pub(crate) fn owner_named(identity: &str) -> Owner {
-    match identity.starts_with(IDENTITY_PREFIX) {
+    match is_user(identity) {
         true => Owner::User(identity.into()),
         false => Owner::Identity(identity.into()),
     }
+}
+
+#[cfg(feature = "jobs")]
+pub(crate) fn is_user(identity: &str) -> bool {
+    identity.starts_with(IDENTITY_PREFIX)
 }
 
 /// Removes the rights that no user has, and replaces the defaults that assume trust.

@@ -60,7 +60,7 @@ impl Router {
             let range = self.read_range(&listing, &mut page.unanswered).await;
             for (key, found) in range.by_key {
                 let id = found.record.id;
-                // A node of release 0.5 ignores the selection.
+                // A node of release 0.5 ignores the serial key.
                 if listing.selection.includes(&found.record)
                     && let Ok(job) = visible(sight, found, id)
                 {
@@ -100,17 +100,24 @@ impl Router {
                 unanswered.push(node);
                 continue;
             };
+            // A node of release 0.5 knows no parents, and lists all its jobs instead.
+            if listing.selection.parent.is_some()
+                && page.iter().any(|found| found.record.notes.parent.is_none())
+            {
+                continue;
+            }
             complete_to = complete_to.into_iter().chain(last_key).min();
             listed_by.insert(
                 node.clone(),
                 page.iter().map(|found| found.record.id).collect(),
             );
             for found in page {
-                let other = best.get(&found.record.id).map(|other| &other.record.status);
-                let status = &found.record.status;
+                let other = best.get(&found.record.id).map(|other| &other.record);
+                let record = &found.record;
                 // Only the owner knows the progress.
                 let is_better = |other| {
-                    status.outranks(other) || status.owner.node == node && !other.outranks(status)
+                    record.outranks(other)
+                        || record.status.owner.node == node && !other.outranks(record)
                 };
                 if other.is_none_or(is_better) {
                     best.insert(found.record.id, found);

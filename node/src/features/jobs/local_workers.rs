@@ -17,6 +17,7 @@ mod attempt;
 mod churn;
 mod outcomes;
 mod outputs;
+mod pauses;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ pub(super) use self::attempt::{STOP_TIMEOUT, Ticket};
 use self::churn::Churn;
 use self::outcomes::Outcomes;
 use self::outputs::Outputs;
+use self::pauses::Pauses;
 use self::slots::Worker;
 pub(super) use self::slots::WorkerSignal;
 use super::error::JobError;
@@ -61,6 +63,7 @@ pub(super) struct LocalWorkers {
     running_alone: BTreeMap<u64, Ticket>,
     is_draining: bool,
     churn: Churn,
+    pauses: Pauses,
     /// The connected schedulers that run release 0.5, and so wait for no agent.
     pub(super) without_marks: BTreeSet<NodeId>,
     pub(super) outcomes: Outcomes,
@@ -383,6 +386,7 @@ impl LocalWorkers {
             }
             attempt.last_sign = now;
             attempt.is_taken = true;
+            attempt.is_redelivered |= self.pauses.is_waking(now);
             if std::mem::take(&mut attempt.is_withheld) {
                 self.running_alone.insert(attempt.session, ticket);
             }
@@ -503,6 +507,7 @@ impl LocalWorkers {
 
     /// Enforces deadlines, and sends the progress reports since the last tick.
     pub(super) fn tick(&mut self, now: Instant) {
+        self.pauses.observe(now);
         self.outcomes.forget_old(now);
         self.outputs.tick(now);
         let announcements = self.outcomes.announcements(now);

@@ -57,10 +57,9 @@ impl Router {
                         return Ok((node, *found));
                     }
                     Some(Answer::Job(found)) => {
-                        let status = &found.record.status;
                         if best
                             .as_ref()
-                            .is_none_or(|(_, best)| status.outranks(&best.record.status))
+                            .is_none_or(|(_, best)| found.record.outranks(&best.record))
                         {
                             best = Some((node, found));
                         }

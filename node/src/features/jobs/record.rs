@@ -1,6 +1,7 @@
 //! The record of a job, as the nodes that hold the job store it and send it to each other.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -275,6 +276,14 @@ impl Record {
     /// Schedules have none, because the declarations of one name merge.
     pub(super) fn generation(&self) -> Option<u64> {
         (!self.id.is_schedule()).then_some(self.status.order)
+    }
+
+    /// Whether this record is to be believed rather than the other one with the same id.
+    pub(super) fn outranks(&self, other: &Self) -> bool {
+        match self.generation().cmp(&other.generation()) {
+            Ordering::Equal => self.status.outranks(&other.status),
+            order => order.is_gt(),
+        }
     }
 
     pub(super) fn placement(&self) -> Placement {

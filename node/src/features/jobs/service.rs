@@ -123,7 +123,7 @@ impl Service {
             waiters.retain(|waiter| !waiter.is_closed());
             let moment = self.moment();
             let is_closing = moment.phase == Phase::Closing;
-            let asleep = (moment.now - last_began.0).max(moment.unix.saturating_sub(last_began.1));
+            let asleep = self.elapsed_since(last_began);
             last_began = (moment.now, moment.unix);
             if asleep > PAUSE_MIN {
                 pending.push_front(Input::Resumed(asleep));
@@ -139,8 +139,11 @@ impl Service {
             let Some(stepped) = self.on_disk(step).await else {
                 return;
             };
-            let effects;
+            let mut effects;
             (engine, pending, effects) = stepped;
+            if self.elapsed_since(last_began) > PAUSE_MIN {
+                effects.after_commit.doubt_offers();
+            }
             self.router.send(effects.after_commit, &engine.starts);
             if effects.restarts_channels {
                 self.router.restart_channels();
@@ -236,6 +239,11 @@ impl Service {
                 "no other node has taken some finished jobs, so their results are lost"
             );
         }
+    }
+
+    /// Asks both clocks, because the monotonic one stands still while the machine sleeps.
+    fn elapsed_since(&self, (then, unix): (Instant, Duration)) -> Duration {
+        then.elapsed().max(self.clock.unix().saturating_sub(unix))
     }
 
     fn is_used(&self) -> bool {

@@ -58,7 +58,7 @@ pub(super) type Interruption = Arc<SetOnce<Option<StreamError>>>;
 struct StoredStream {
     scope: Scope,
     /// The identity of its writer.
-    identity: Arc<str>,
+    identity: Arc<Owner>,
     log: ChunkLog,
     /// How long the writer waits for a reader that does not advance; none if it never waits.
     reader_timeout: Option<Duration>,
@@ -145,7 +145,10 @@ impl Store {
         if self.streams.len() >= self.bounds.streams_max {
             self.forget(self.shares.first_to_give_way(|share| share.streams)?);
         }
-        let identity = writer.identity().unwrap_or_default().into();
+        let identity = Arc::new(match writer.identity() {
+            Some(_) => writer.clone(),
+            None => Owner::Identity("".into()),
+        });
         self.shares.change(&identity, |share| share.streams += 1);
         let stored = StoredStream {
             scope,
@@ -634,18 +637,23 @@ mod tests {
     }
 
     #[test]
-    fn flood_of_one_identity_does_not_push_out_the_ended_stream_of_another() {
+    fn flood_of_users_does_not_push_out_the_ended_stream_of_another_identity() {
         for (chunks, ends) in [(0, true), (5, true), (5, false)] {
             let mut store = Store::new(BOUNDS);
             let now = Instant::now();
             let quiet = store
-                .open(scope(), &Owner::User("quiet".into()), None, now)
+                .open(scope(), &Owner::Identity("quiet".into()), None, now)
                 .unwrap();
             store.push(quiet, b"x");
             store.end(quiet, StreamEnd::Complete, now);
-            for _ in 0..if ends { 20 } else { 3 } {
+            for user in 0..if ends { 20 } else { 3 } {
                 let number = store
-                    .open(scope(), &Owner::User("greedy".into()), None, now)
+                    .open(
+                        scope(),
+                        &Owner::User((user % if ends { 20 } else { 1 }).to_string().into()),
+                        None,
+                        now,
+                    )
                     .unwrap();
                 (0..chunks).for_each(|_| _ = store.push(number, b"x"));
                 if ends {

@@ -88,7 +88,7 @@ class Agent:
         self._directory = Directory(connection)
         self._streams = Streams(connection, on_gap)
         self._ties = Ties(self._streams)
-        self._workers = Workers(connection, self._resumer)
+        self._workers = Workers(connection, self._resumer, self._ties)
         self._awaits_claims: asyncio.Future[None] = connection.loop.create_future()
         """Resolves when only claims keep the agent of a stopping program open."""
 
@@ -366,13 +366,14 @@ class Agent:
         `after` or `at` delays the job. With a `name` and `every` or `cron` it is a schedule, and replaces the one of
         that name. `zone` is the time zone of `cron` and of a text in `at`, by default UTC.
 
-        `tied_to` is the id of another job. If that job is cancelled or deleted, this agent cancels the new one too.
+        `tied_to` is the id of another job. If that job is cancelled, the new one is cancelled too.
         """
         if tied_to is not None and name is not None:
             raise InvalidError("a schedule cannot be tied to a job")
         handler = None if name else current_handler()
         options = {
             "Tidings-Parent": tied_to or (handler.job_id if handler else None),
+            "Tidings-Tied": None if tied_to is None else "true",
             "Tidings-Key": key,
             "Tidings-Serial": str(serial) if isinstance(serial, int | UUID) else serial,
             "Tidings-Copies": None if copies is None else str(copies),

@@ -1,6 +1,7 @@
 """Writes and reads typed payloads. It uses Pydantic only if the program does."""
 
 import contextlib
+import dataclasses
 import functools
 import json
 import re
@@ -25,6 +26,18 @@ def plain_model(model: Any) -> Any:
                 if kind.model_validate_json(json.dumps(form)).model_dump(mode="json") == plain:
                     return form
     return plain
+
+
+def plain_dataclass(value: Any) -> Any:
+    """The same for a dataclass, which has aliases only if it is one of Pydantic's."""
+    kind: Any = type(value)
+    if not _may_misread(kind):
+        return dataclasses.asdict(value)
+    adapter = _adapter(kind)
+    with contextlib.suppress(Exception):
+        if adapter.validate_json(adapter.dump_json(value, by_alias=False)) == value:
+            return dataclasses.asdict(value)
+    return adapter.dump_python(value, mode="json", by_alias=True, round_trip=True)
 
 
 @functools.lru_cache(maxsize=1024)

@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
+import re
 from collections.abc import Awaitable, Callable
 
 from ._handlers import leave_handler
 from ._jobs import JobHandle, SubmittedJob
 from ._streams import Streams
 from ._wire import logger
-from .errors import JobFailedError, JobStateError, TidingsError, UnknownTargetError
+from .errors import InvalidError, JobFailedError, JobStateError, Reject, TidingsError, UnknownTargetError
 
 
 class Ties:
@@ -19,14 +20,31 @@ class Ties:
 
     async def submit(self, parent: str, submit: Callable[[], Awaitable[SubmittedJob]]) -> SubmittedJob:
         """The parent's cancellation also cancels its handler, so the submission goes on in a task of its own."""
-        return await asyncio.shield(self._tie(JobHandle(self._streams, parent), submit))
+        if not isinstance(parent, str) or not re.fullmatch("[0-9a-fA-F]{32}", parent):
+            raise InvalidError(f"`tied_to` takes the id of a job, not {parent!r}")
 
-    async def _tie(self, parent: JobHandle, submit: Callable[[], Awaitable[SubmittedJob]]) -> SubmittedJob:
-        child = await submit()
-        if parent.id not in self._children:
-            self._streams.connection.spawn(self._watch(parent))
-        self._children.setdefault(parent.id, set()).add(child.id)
-        return child
+        async def submit_and_tie() -> SubmittedJob:
+            child = await submit()
+            self._tie(parent, child.id)
+            return child
+
+        return await asyncio.shield(submit_and_tie())
+
+    async def admit(self, parent: str, child: str) -> None:
+        """Ties a job that a worker has got, because its submitter may have ended. May raise `Reject`."""
+        try:
+            state = (await JobHandle(self._streams, parent).info()).state
+        except TidingsError:  # The parent is forgotten, or this agent may not see it.
+            return
+        if state == "cancelled":
+            await self._cancel(child)
+            raise Reject("its parent is cancelled")
+        self._tie(parent, child)
+
+    def _tie(self, parent: str, child: str) -> None:
+        if parent not in self._children:
+            self._streams.connection.spawn(self._watch(JobHandle(self._streams, parent)))
+        self._children.setdefault(parent, set()).add(child)
 
     async def _watch(self, parent: JobHandle) -> None:
         leave_handler()

@@ -17,7 +17,7 @@ from typing import Any
 from uuid import UUID
 
 from ._answers import JobBytes
-from ._models import plain_model
+from ._models import plain_dataclass, plain_model
 from .errors import InvalidError
 
 logger = logging.getLogger("tidings")
@@ -44,7 +44,7 @@ def has_wildcard(pattern: str) -> bool:
 
 def _plain_value(value: Any) -> Any:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return dataclasses.asdict(value)
+        return plain_dataclass(value)
     if hasattr(value, "model_dump"):  # a model of Pydantic
         return plain_model(value)
     match value:

@@ -15,12 +15,13 @@ from typing import Any, Self, TypeVar, overload
 
 from . import _answers, errors
 from ._connection import STOP_SECONDS, Connection, Deadlines, Listener, Observer
-from ._failures import cause_of, summary, traceback_header
+from ._failures import cause_of, message_of, summary, traceback_header, verdict_of
 from ._handlers import Slots
 from ._headers import encode_headers
 from ._messages import Delivery
 from ._resuming import POLL_SECONDS, Resumer
 from ._threads import joining_threads
+from ._ties import Ties
 from ._tracing import trace_of
 from ._wire import checked_name, duration, encode, logger
 from .errors import DisconnectedError, InvalidError, Reject, RetryAfter, TidingsError, TooLargeError
@@ -306,6 +307,8 @@ class Worker(Observer):
 
     async def _run(self, job: Job) -> bytes:
         async with self._slots, joining_threads():
+            if "Tidings-Tied" in job.headers:
+                await self._workers.ties.admit(job.headers.get("Tidings-Parent", ""), job.id)
             with trace_of(job.headers), self._handlers.running(job.id):
                 outcome = self.handler(job)
                 result = await outcome if inspect.isawaitable(outcome) else outcome
@@ -332,11 +335,12 @@ class Worker(Observer):
         self._interrupted.discard(task)
         try:
             job._answer("", task.result())
-        except RetryAfter as retry:
-            job._answer(".release", b"", encode_headers({"Tidings-After": duration(retry.seconds)}))
-        except Reject as reject:
-            job._fail(".reject", str(reject), reject)
         except BaseException as error:
+            match verdict_of(error):
+                case RetryAfter() as retry:
+                    return job._answer(".release", b"", encode_headers({"Tidings-After": duration(retry.seconds)}))
+                case Reject() as reject:
+                    return job._fail(".reject", message_of(reject), error)
             # Another attempt would write the answer that somebody has just stopped.
             if stop := cause_of(error, errors.StreamStoppedError):
                 return job._answer(".reject", _shortened(summary(stop)))
@@ -381,7 +385,8 @@ class Worker(Observer):
 class Workers:
     """All workers of an agent. They share the node's notices of stopped jobs."""
 
-    def __init__(self, connection: Connection, resumer: Resumer) -> None:
+    def __init__(self, connection: Connection, resumer: Resumer, ties: Ties) -> None:
+        self.ties = ties
         self.connection = connection
         self.resumer = resumer
         self.failure: asyncio.Future[TidingsError] = connection.loop.create_future()

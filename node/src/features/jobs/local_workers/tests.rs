@@ -260,3 +260,15 @@ fn late_claim_of_a_resumed_attempt_that_has_ended_waits_for_no_agent() {
         [Some(Outcome::Released), Some(Outcome::Lost)]
     );
 }
+
+#[test]
+fn offer_that_has_waited_through_a_freeze_counts_as_redelivered() {
+    for (pause, is_redelivered) in [(1, false), (10, true)] {
+        let mut workers = LocalWorkers::default();
+        let worker = workers.open(1);
+        workers.tick(Instant::now());
+        workers.offer(Order::Offer, worker, 1);
+        let taken = workers.take(worker, Instant::now() + Duration::from_secs(pause));
+        assert_eq!(taken.unwrap().is_redelivered, is_redelivered);
+    }
+}

@@ -296,14 +296,7 @@ fn run_now(
         }
     }
     let id = old.record.id;
-    if old.is_owned {
-        let mut new = old.clone();
-        new.record.notes.is_woken = true;
-        if old.record.status.due_ms().is_some() {
-            ledger.time.requeue(&mut new.record, None);
-        }
-        ledger.decide(Some(old), new)?;
-    }
+    ledger.wake_up(old)?;
     describe(ledger, dispatch, id)
 }
 

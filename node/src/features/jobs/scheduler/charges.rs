@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidings_bounds::accounts::{Accounts, Charge, Resource};
 
-use crate::core::access::user::owner_named;
+use crate::core::access::user::{is_user, owner_named};
 use crate::features::jobs::store::loads::{Share, share_of};
 use crate::features::jobs::store::summary::{Load, Row};
 use crate::features::jobs::store::tables::Place;
@@ -18,10 +18,19 @@ pub(super) struct Charges {
     /// The number of unfinished jobs and their bytes, for each identity that has any.
     open: HashMap<Box<str>, [Charge; 2]>,
     ended: HashMap<Box<str>, Load>,
-    /// The greatest weight of one identity's ended jobs, and how often that may be used before it is computed again.
-    largest: (u64, usize),
+    largest: Largest,
+    /// How often `largest` may be used before it is computed again.
+    uses_left: usize,
     /// The timer of the last ended job that an eviction has spared. The next eviction goes on behind it.
     pub(super) spared: Option<Place>,
+}
+
+/// The weights of ended jobs.
+#[derive(Default)]
+struct Largest {
+    identity: u64,
+    user: u64,
+    all_users: u64,
 }
 
 impl Charges {
@@ -50,27 +59,39 @@ impl Charges {
         }
     }
 
-    /// Whether the ended jobs of this job's submitter take at least half as much of the store as anybody's. Each job
-    /// counts for `job_bytes` besides its own bytes.
+    /// Whether the ended jobs of this job's submitter take at least half as much of the store as anybody's. Against
+    /// other identities, all users count as one. Each job counts for `job_bytes` besides its own bytes.
     pub(super) fn is_among_largest(&mut self, row: &Row, job_bytes: u64) -> bool {
         let weight = |load: &Load| {
             load.bytes
                 .saturating_add(load.jobs.saturating_mul(job_bytes))
         };
-        if self.largest.1 == 0 {
-            self.largest = (
-                self.ended.values().map(weight).max().unwrap_or(0),
-                self.ended.len(),
-            );
+        if self.uses_left == 0 {
+            let weights = |of_users| {
+                self.ended
+                    .iter()
+                    .filter(move |(identity, _)| is_user(identity) == of_users)
+                    .map(|(_, load)| weight(load))
+            };
+            self.largest = Largest {
+                identity: weights(false).max().unwrap_or(0),
+                user: weights(true).max().unwrap_or(0),
+                all_users: weights(true).fold(0, u64::saturating_add),
+            };
+            self.uses_left = self.ended.len();
         }
-        self.largest.1 = self.largest.1.saturating_sub(1);
-        let load = share_of(row).and_then(|(identity, _)| self.ended.get(identity));
-        load.is_none_or(|load| weight(load) >= self.largest.0 / 2)
+        self.uses_left = self.uses_left.saturating_sub(1);
+        let largest = &self.largest;
+        let share = share_of(row).and_then(|(identity, _)| self.ended.get_key_value(identity));
+        share.is_none_or(|(identity, load)| match is_user(identity) {
+            true => largest.all_users >= largest.identity / 2 && weight(load) >= largest.user / 2,
+            false => weight(load) >= largest.identity.max(largest.all_users) / 2,
+        })
     }
 
     /// Lets the next eviction begin with the first ended job.
     pub(super) fn spare_none(&mut self) {
-        self.largest.1 = 0;
+        self.uses_left = 0;
         self.spared = None;
     }
 

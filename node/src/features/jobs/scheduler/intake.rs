@@ -277,10 +277,7 @@ fn store(
         status.order = status.order.max(forgotten.order.saturating_add(1));
         status.round = if id.is_schedule() { forgotten.round } else { 0 };
     }
-    if let Some(deleted) = ledger.tables.row(id)? {
-        let tombstone = Tombstone::of(&deleted.record, true);
-        ledger.bury(deleted, tombstone)?;
-    }
+
     let mut record = Record::new(id, job.spec, status);
     record.notes.parent = job.parent;
     if id.is_schedule() {
@@ -300,6 +297,13 @@ fn store(
     }
     if let Some((line, charge)) = key_charge {
         dispatch.serial.add_key(line, charge);
+    }
+    // This store has not heard yet that the earlier job with the key is deleted.
+    if findings.is_some()
+        && let Some(deleted) = ledger.tables.row(id)?
+    {
+        let tombstone = Tombstone::of(&deleted.record, true);
+        ledger.bury(deleted, tombstone)?;
     }
     ledger.tables.summary.last_order = order;
     ledger.stats.submitted += 1;

@@ -96,6 +96,14 @@ impl Ledger<'_> {
     ) -> Result<()> {
         let plan = self.plan(old.as_ref(), &theirs, Event::Copy(from, &theirs.status));
         let spec = theirs.spec.clone();
+        let id = theirs.id;
+        let has_unheard_wake_up = match &old {
+            Some(old) if old.record.notes.is_woken => {
+                old.is_owned || self.tables.owed(from.store, id)?.is_some()
+            }
+            _ => false,
+        };
+        let brings_wake_up = theirs.notes.is_woken;
         let notes = theirs.notes.clone();
         let mut new = old.clone().unwrap_or_else(|| Row::new(theirs, false));
         if matches!(&plan, Plan::Keep(kept) if kept.is_from_copy) {
@@ -113,7 +121,31 @@ impl Ledger<'_> {
             }
             self.tables.write_content(&mut new, content)?;
         }
-        self.carry_out(old, new, plan)
+        self.carry_out(old, new, plan)?;
+        // An owner may have confirmed a wake-up after another node had taken over, so it must survive the lower rank.
+        if (has_unheard_wake_up || brings_wake_up)
+            && let Some(row) = self.tables.row(id)?
+            && (row.is_owned || has_unheard_wake_up)
+            && !row.record.notes.is_woken
+            && !row.record.status.state.has_ended()
+        {
+            self.wake_up(row)?;
+        }
+        Ok(())
+    }
+
+    /// Ends the delay of a job, or the delay that follows its running attempt. Another holder asks the owner to do so.
+    pub(super) fn wake_up(&mut self, old: Row) -> Result<()> {
+        let mut new = old.clone();
+        new.record.notes.is_woken = true;
+        if !old.is_owned {
+            self.owe(&old.record.status.owner, old.record.id, false)?;
+            return self.save(Some(old), new);
+        }
+        if old.record.status.due_ms().is_some() {
+            self.time.requeue(&mut new.record, None);
+        }
+        self.decide(Some(old), new)
     }
 
     /// Stores a job in place of an earlier one with the same key, whose holders then get it too.

@@ -13,7 +13,7 @@ use crate::features::jobs::error::JobError;
 use crate::features::jobs::guard::ScheduleGuard;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
-use crate::features::jobs::protocol::{JobMessage, NewJob};
+use crate::features::jobs::protocol::{JobMessage, NewJob, Order};
 use crate::features::jobs::sides::YieldingNodes;
 
 /// Something that has happened since the last step.
@@ -121,6 +121,15 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    /// Marks the offers of a step that has taken so long that another node may have handed their jobs out.
+    pub(crate) fn doubt_offers(&mut self) {
+        for message in self.messages.values_mut().flatten() {
+            if let JobMessage::Order(Order::Offer(offer)) = message {
+                offer.is_first = false;
+            }
+        }
+    }
+
     pub(super) fn send(&mut self, to: &NodeId, message: impl Into<JobMessage>) {
         self.messages
             .entry(to.clone())

@@ -52,6 +52,8 @@ struct SubmitQuery {
     key: Option<String>,
     /// Jobs with the same topic and serial key run one at a time, in the order of their submission.
     serial: Option<String>,
+    /// The id of the job whose worker submits this one. Any other text is ignored.
+    parent: Option<String>,
     /// The number of nodes that store the job.
     #[schemars(extend("default" = 2))]
     copies: Option<Count<1, 2>>,
@@ -90,10 +92,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .query::<SubmitQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
     .parameter::<String>("Tidings-Key", "Like `key`, which takes precedence.")
-    .parameter::<String>(
-        "Tidings-Parent",
-        "The id of the job whose worker submits this one.",
-    )
+    .parameter::<String>("Tidings-Parent", "Like `parent`, which takes precedence.")
     .parameter::<String>("Tidings-Serial", "Like `serial`, which takes precedence.")
     .parameter::<Count<1, 2>>("Tidings-Copies", "Like `copies`, which takes precedence.")
     .parameter::<Count<1, 1_000>>(
@@ -178,6 +177,10 @@ async fn submit(
     let mut options = job_options::read(&headers).map_err(Error::bad_request)?;
     options.job = query.replacing(options.job);
     options.serial = query.serial.or(options.serial);
+    options.parent = query
+        .parent
+        .and_then(|id| id.parse().ok())
+        .or(options.parent);
     if matches!(start, Start::Serial) && options.serial.is_none() {
         let problem = "a serial job needs `?serial=` or the header Tidings-Serial";
         return Err(Error::bad_request(problem));
@@ -235,7 +238,7 @@ async fn submit(
 
 /// A misspelt parameter would let a job run at the wrong time.
 fn refuse_unknown(parameters: &Parameters) -> Result<(), Error> {
-    const KNOWN: &str = "after, at, name, every, cron, zone, scope, wait, key, serial, copies, attempts, backoff, ttl, deadline";
+    const KNOWN: &str = "after, at, name, every, cron, zone, scope, wait, key, serial, parent, copies, attempts, backoff, ttl, deadline";
     match parameters
         .keys()
         .find(|name| KNOWN.split(", ").all(|known| known != *name))

@@ -99,7 +99,8 @@ fn a_result_shares_the_commit_of_the_next_job_unless_somebody_waits_for_it() {
 
 #[test]
 fn delivery_is_the_first_only_if_nobody_else_can_have_handed_the_job_out() {
-    let faults: [(fn(&mut Cluster), bool); 5] = [
+    type Fault = fn(&mut Cluster);
+    let faults: [(Fault, bool); 5] = [
         (|_| {}, true),
         (|cluster| cluster.isolate(1), false),
         (
@@ -166,6 +167,28 @@ fn wake_up_of_a_running_job_ends_one_postponement_even_after_a_takeover() {
     cluster.suspend(0);
     cluster.pass(HOLD);
     cluster.answer(1, Outcome::Postponed(HOUR));
+    assert_eq!(cluster.answer(1, Outcome::Postponed(HOUR)).attempt, 2);
+    assert!(cluster.offers.is_empty());
+}
+
+#[test]
+fn wake_up_that_a_replaced_owner_has_confirmed_reaches_the_new_owner() {
+    let mut cluster = Cluster::new(2);
+    cluster.add_worker(0, 1);
+    let id = cluster.submit(job());
+    cluster.answer(0, Outcome::Postponed(HOUR));
+    cluster.tell(0, JobMessage::Report(Report::Left(1)));
+    cluster.isolate(0);
+    cluster.pass(HOLD);
+    cluster.add_worker(1, 1);
+    cluster.tell(
+        0,
+        JobMessage::Query(
+            1,
+            Query::Change(id, JobAction::Retry, Some(JobState::Waiting)),
+        ),
+    );
+    cluster.link(0..2);
     assert_eq!(cluster.answer(1, Outcome::Postponed(HOUR)).attempt, 2);
     assert!(cluster.offers.is_empty());
 }

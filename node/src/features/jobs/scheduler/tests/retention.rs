@@ -76,7 +76,7 @@ fn large_results_evict_older_ones_on_all_holders() {
 }
 
 #[test]
-fn flood_of_one_identity_evicts_no_result_of_another_even_after_a_restart() {
+fn flood_of_one_identity_or_many_users_evicts_no_result_of_another_identity_even_after_a_restart() {
     let job_from = |identity: &str| NewJob {
         spec: Spec::new(
             &Default::default(),
@@ -88,7 +88,7 @@ fn flood_of_one_identity_evicts_no_result_of_another_even_after_a_restart() {
         ..job()
     };
     let mut cluster = Cluster::new(1);
-    let run = |cluster: &mut Cluster, identity| {
+    let run = |cluster: &mut Cluster, identity: &str| {
         cluster.nodes[0].scheduler.config.memory_bytes_max =
             tidings_bounds::Count::of::<{ 1 << 20 }>();
         cluster.add_worker(0, 1);
@@ -98,8 +98,11 @@ fn flood_of_one_identity_evicts_no_result_of_another_even_after_a_restart() {
         id
     };
     let quiet = run(&mut cluster, "quiet");
-    for _ in 0..2 {
-        let flood = [(); 12].map(|()| run(&mut cluster, "greedy"));
+    for is_of_users in [true, false, false] {
+        let flood: [_; 12] = std::array::from_fn(|number| match is_of_users {
+            true => run(&mut cluster, &format!("user:{number}")),
+            false => run(&mut cluster, "greedy"),
+        });
         assert_eq!(
             [quiet, flood[0], flood[11]].map(|id| cluster.state(0, id).is_some()),
             [true, false, true]
