@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use tidings_membership::{Pattern, Scope, Topic};
 
 use super::summary::Row;
-use crate::features::jobs::id::{JobId, fingerprint};
+use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::record::{Record, Spec};
 
@@ -110,24 +110,10 @@ impl Record {
     }
 }
 
-/// The beginning of the keys in the index of labels: the fingerprint of a parent or a serial key.
-pub(super) fn label(parent: Option<JobId>, serial: Option<&str>) -> Option<[u8; 16]> {
-    let label = parent
-        .map(|id| id.0)
-        .or_else(|| Some(fingerprint(serial?.as_bytes())));
-    label.map(u128::to_be_bytes)
-}
-
-/// The keys in the index of labels: a label, and the key in the list.
-pub(super) fn labelled(record: &Record) -> impl Iterator<Item = Vec<u8>> {
-    let labels = [
-        label(record.notes.parent, None),
-        label(None, record.spec.serial()),
-    ];
-    labels
-        .into_iter()
-        .flatten()
-        .map(|label| [&label[..], &record.list_key()].concat())
+/// The key in the index of children: the parent, and the key in the list.
+pub(super) fn child(record: &Record) -> Option<Vec<u8>> {
+    let parent = record.notes.parent?.0.to_be_bytes();
+    Some([&parent[..], &record.list_key()].concat())
 }
 
 /// The key in the queue: scope, topic, submitter and place.

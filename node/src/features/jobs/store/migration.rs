@@ -40,7 +40,7 @@ pub(super) fn reindex(tables: &mut Tables<'_>) -> Result<()> {
 /// jobs are dropped, because these jobs may have changed since.
 pub(super) fn rebuild_additions(tables: &mut Tables<'_>) -> Result<()> {
     tables.notes.retain(|_, _| false)?;
-    tables.labels.retain(|_, ()| false)?;
+    tables.children.retain(|_, ()| false)?;
     tables.loads.retain(|_, _| false)?;
     let mut loads = [Load::default(); 2];
     let mut count = |row: &Row| {
@@ -68,9 +68,6 @@ pub(super) fn rebuild_additions(tables: &mut Tables<'_>) -> Result<()> {
             if !tables.recent.jobs.contains_key(&row.record.id) {
                 count(row);
                 tables.count_load(row, 1);
-                for key in keys::labelled(&row.record) {
-                    tables.labels.insert(&*key, ())?;
-                }
             }
         }
     }

@@ -10,6 +10,7 @@ use super::error::{Result, StoreError};
 use super::keys;
 use super::summary::Row;
 use super::tables::{Tables, read};
+use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{Listing, PAGE_MAX, TopicRow};
 
@@ -63,11 +64,13 @@ impl Sweep {
 
 impl Tables<'_> {
     /// Returns a page of jobs, and the last key that it has looked at unless there are no more.
+    ///
+    /// Serial keys have no index, because its scattered writes would cost serial jobs a quarter of their rate.
     pub(crate) fn list(&mut self, listing: &Listing) -> Result<(Vec<Row>, Option<Vec<u8>>)> {
         self.settle_all_but(0)?;
         let pattern = listing.pattern.as_ref();
         let selection = &listing.selection;
-        let label = keys::label(selection.parent, selection.serial.as_deref());
+
         let mut rows = Vec::new();
         let mut steps = 0;
         let states = JobState::ALL.into_iter();
@@ -75,7 +78,7 @@ impl Tables<'_> {
             let with_state = |key: Vec<u8>| [vec![state as u8], key].concat();
             let prefix = with_state(keys::matching(&listing.scope, pattern));
             let mut after = listing.after.clone().max(prefix.clone());
-            while let Some(key) = self.list_key_after(label, &after)?
+            while let Some(key) = self.list_key_after(selection.parent, &after)?
                 && key.starts_with(&prefix)
             {
                 let (scope, topic, rest) = keys::parse(&key[1..]).ok_or(StoreError::Damaged)?;
@@ -97,10 +100,11 @@ impl Tables<'_> {
         Ok((rows, None))
     }
 
-    /// Returns the next key in the list of all jobs, or of those with a label.
-    fn list_key_after(&self, label: Option<[u8; 16]>, after: &[u8]) -> Result<Option<Vec<u8>>> {
-        let (table, prefix) = match &label {
-            Some(label) => (&self.labels, &label[..]),
+    /// Returns the next key in the list of all jobs, or of those with this parent.
+    fn list_key_after(&self, parent: Option<JobId>, after: &[u8]) -> Result<Option<Vec<u8>>> {
+        let parent = parent.map(|id| id.0.to_be_bytes());
+        let (table, prefix) = match &parent {
+            Some(parent) => (&self.children, &parent[..]),
             None => (&self.list, &[][..]),
         };
         let after = [prefix, after].concat();

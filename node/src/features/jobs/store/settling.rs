@@ -55,7 +55,7 @@ impl Tables<'_> {
 
     fn settle_all(&mut self, ids: Vec<JobId>) -> Result<()> {
         let (mut rows, mut contents, mut notes) = (Vec::new(), Vec::new(), Vec::new());
-        let mut labels = Vec::new();
+        let mut children = Vec::new();
         let (mut list, mut queue, mut timers) = (Vec::new(), Vec::new(), Vec::new());
         for id in ids {
             let Some(job) = self.recent.remove(id) else {
@@ -64,7 +64,7 @@ impl Tables<'_> {
             let Some(row) = &job.row else { continue };
             rows.push((id.0, encoded(row)));
             if !row.record.notes.is_empty() {
-                notes.push((id.0, encoded(&row.record.notes)));
+                notes.push(((row.record.status.order, id.0), encoded(&row.record.notes)));
             }
             // redb merges pages after a removal, but not after a value has become smaller.
             if job.has_old_content {
@@ -79,17 +79,13 @@ impl Tables<'_> {
                 self.outbox.insert((*store, id.0), lacks_content)?;
             }
             list.push(row.record.list_key());
-            labels.extend(keys::labelled(&row.record));
+            children.extend(keys::child(&row.record));
             queue.extend(keys::queued(row));
             timers.push((keys::timer(row), ()));
             self.count_topic(row, 1);
             self.count_load(row, 1);
         }
-        for (table, values) in [
-            (&mut self.rows, &rows),
-            (&mut self.contents, &contents),
-            (&mut self.notes, &notes),
-        ] {
+        for (table, values) in [(&mut self.rows, &rows), (&mut self.contents, &contents)] {
             insert_all(
                 table,
                 values.iter().map(|(id, value)| (*id, &value[..])).collect(),
@@ -97,11 +93,18 @@ impl Tables<'_> {
         }
         for (table, keys) in [
             (&mut self.list, &list),
-            (&mut self.labels, &labels),
+            (&mut self.children, &children),
             (&mut self.queue, &queue),
         ] {
             insert_all(table, keys.iter().map(|key| (&key[..], ())).collect())?;
         }
+        insert_all(
+            &mut self.notes,
+            notes
+                .iter()
+                .map(|(key, value)| (*key, &value[..]))
+                .collect(),
+        )?;
         insert_all(&mut self.timers, timers)
     }
 
@@ -130,11 +133,12 @@ impl Tables<'_> {
                 .extend(owed.map(|lacks_content| (holder.store, lacks_content.value())));
         }
         self.list.remove(&*row.record.list_key())?;
-        for key in keys::labelled(&row.record) {
-            self.labels.remove(&*key)?;
+        if let Some(key) = keys::child(&row.record) {
+            self.children.remove(&*key)?;
         }
         if !row.record.notes.is_empty() {
-            self.notes.remove(row.record.id.0)?;
+            self.notes
+                .remove((row.record.status.order, row.record.id.0))?;
         }
         self.timers.remove(keys::timer(&row))?;
         if row.is_in_queue() {

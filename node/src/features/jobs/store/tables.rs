@@ -31,14 +31,14 @@ pub(crate) struct Tables<'a> {
     pub(super) rows: Table<'a, u128, Blob>,
     /// The [`Content`] of each job, apart from its row, which changes more often.
     pub(super) contents: Table<'a, u128, Blob>,
-    /// The notes of the settled jobs that have any.
-    pub(super) notes: Table<'a, u128, Blob>,
+    /// The notes of the settled jobs that have any. They are sorted by order, because the ids of keys are random.
+    pub(super) notes: Table<'a, (u64, u128), Blob>,
     /// The certificates in seals, by fingerprint. Many tasks share them.
     chains: Table<'a, u128, Blob>,
     /// All jobs, in the order of lists.
     pub(super) list: Table<'a, Blob, ()>,
-    /// The jobs with each serial key and each parent, in the same order.
-    pub(super) labels: Table<'a, Blob, ()>,
+    /// The jobs with each parent, in the same order.
+    pub(super) children: Table<'a, Blob, ()>,
     /// The jobs that may go to a worker now.
     pub(super) queue: Table<'a, Blob, ()>,
     pub(super) timers: Table<'a, (u8, u64, u128), ()>,
@@ -75,7 +75,7 @@ impl<'a> Tables<'a> {
             counts: transaction.open_table(TableDefinition::new("counts"))?,
             count_changes: BTreeMap::new(),
             notes: transaction.open_table(TableDefinition::new("notes"))?,
-            labels: transaction.open_table(TableDefinition::new("labels"))?,
+            children: transaction.open_table(TableDefinition::new("children"))?,
             loads: transaction.open_table(TableDefinition::new("loads"))?,
             load_changes: BTreeMap::new(),
             tombstones: Tombstones::open(transaction)?,
@@ -102,7 +102,7 @@ impl<'a> Tables<'a> {
             return Ok(None);
         };
         let mut row: Row = read(stored.value())?;
-        if let Some(notes) = self.notes.get(id.0)? {
+        if let Some(notes) = self.notes.get((row.record.status.order, id.0))? {
             row.record.notes = read(notes.value())?;
         }
         Ok(Some(row))

@@ -108,7 +108,7 @@ export class JobsView {
         { text: `${sign} ${job.state}`, className },
         count(job.attempt),
         duration(Math.max(0, now - job.submitted_ms)),
-        { text: job.serial, title: job.serial, className: "name", href: job.serial && this.#place({ serial: job.serial }) },
+        { text: job.serial, title: job.serial, className: "name", href: job.serial && this.#place({ topic: job.topic, serial: job.serial }) },
         { text: note, title: note, className: job.last_error && !job.progress ? "bad" : "" },
       ];
     };
