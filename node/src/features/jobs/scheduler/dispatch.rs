@@ -398,6 +398,7 @@ impl Dispatch {
         }
         // That node may not have noticed yet that the agent has gone.
         ledger.send(&former, Order::Moved(id, number, mark));
+        self.attempts.note_move(&former, id);
         self.take_attempt(&former, id);
         ledger.decide(Some(old), new)
     }
@@ -417,6 +418,10 @@ impl Dispatch {
         };
         let state = old.record.status.state;
         if old.is_owned && state == JobState::Waiting {
+            if self.attempts.has_left(node, id) {
+                // The attempt has ended on the node to which its agent has moved.
+                return Ok(());
+            }
             let mut new = after_report(ledger, &old, JobState::Running, node, number);
             new.record.set_mark(mark);
             return ledger.decide(Some(old), new);

@@ -65,7 +65,7 @@ impl Sweep {
 impl Tables<'_> {
     /// Returns a page of jobs, and the last key that it has looked at unless there are no more.
     ///
-    /// Serial keys have no index, because its scattered writes would cost serial jobs a quarter of their rate.
+    /// Serial keys have no index, because its scattered writes would slow every flood of serial jobs.
     pub(crate) fn list(&mut self, listing: &Listing) -> Result<(Vec<Row>, Option<Vec<u8>>)> {
         self.settle_all_but(0)?;
         let pattern = listing.pattern.as_ref();

@@ -29,6 +29,8 @@ pub(super) struct Attempts {
     passed_on: Vec<(NodeId, JobId, u32)>,
     /// When the suspended attempts are given up.
     suspended: BTreeSet<(Instant, NodeId, JobId)>,
+    /// The attempts whose agents have moved on, until the nodes that they have left report their end.
+    left: BTreeSet<(NodeId, JobId)>,
 }
 
 #[derive(Default)]
@@ -126,6 +128,9 @@ impl Attempts {
     /// Ends the claim that a report answers. A declined offer is not an answer: the next offer has the
     /// same attempt number, so the real answer would mark that attempt as lost.
     pub(super) fn end_claim(&mut self, node: &NodeId, report: &Report) {
+        if let Report::Ended(id, ..) = report {
+            self.left.remove(&(node.clone(), *id));
+        }
         match report {
             Report::Ended(_, _, Outcome::Declined | Outcome::Forbidden, _) => {}
             Report::Ended(id, ..) | Report::Running(id, ..) => {
@@ -140,6 +145,7 @@ impl Attempts {
             .claimed
             .extract_if(.., |(node, _), _| cannot_answer(node));
         self.postponed.extend(claims);
+        self.left.retain(|(node, _)| !cannot_answer(node));
         while self.postponed.len() > POSTPONED_MAX {
             self.postponed.pop_first();
         }
@@ -182,6 +188,17 @@ impl Attempts {
         let until = *attempt.suspended_until.get_or_insert(until);
         self.suspended.insert((until, node.clone(), id));
         attempt.worker.take()
+    }
+
+    /// Notes that an agent has taken its attempt away from a node, which may still report it as running.
+    pub(super) fn note_move(&mut self, former: &NodeId, id: JobId) {
+        if self.suspended_until(former, id).is_none() {
+            self.left.insert((former.clone(), id));
+        }
+    }
+
+    pub(super) fn has_left(&self, node: &NodeId, id: JobId) -> bool {
+        self.left.contains(&(node.clone(), id))
     }
 
     /// Returns a suspended attempt whose agent has not come back in time.

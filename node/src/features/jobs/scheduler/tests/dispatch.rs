@@ -1,4 +1,5 @@
 use super::*;
+use crate::features::resume_key::Mark;
 
 /// Returns the topics in the order in which a worker gets these jobs of agents.
 fn order<const N: usize>(slots: usize, jobs: [(&str, &str); N]) -> [String; N] {
@@ -191,4 +192,27 @@ fn wake_up_that_a_replaced_owner_has_confirmed_reaches_the_new_owner() {
     cluster.link(0..2);
     assert_eq!(cluster.answer(1, Outcome::Postponed(HOUR)).attempt, 2);
     assert!(cluster.offers.is_empty());
+}
+
+#[test]
+fn late_report_of_the_node_that_an_agent_has_left_does_not_revive_its_attempt() {
+    let mut cluster = Cluster::new(2);
+    let mark = Mark(std::num::NonZeroU64::MIN);
+    let profile = WorkerProfile {
+        mark: Some(mark),
+        ..worker(1)
+    };
+    cluster.tell(0, JobMessage::Report(Report::Joined(1, profile)));
+    let id = cluster.submit(job());
+    let on_new_node = [
+        Report::Resumed(id, 1, mark),
+        Report::ended(id, 1, Outcome::Postponed(HOUR)),
+    ];
+    let messages = on_new_node.map(JobMessage::Report).into();
+    cluster.nodes[0]
+        .inputs
+        .push(Input::Messages(name(1), messages));
+    let late = Report::Running(id, 1, None, Some(mark));
+    cluster.tell(0, JobMessage::Report(late));
+    assert_eq!(cluster.state(0, id), Some(JobState::Waiting));
 }
