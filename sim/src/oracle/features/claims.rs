@@ -394,7 +394,8 @@ impl Claims {
                     rival.fence == winner
                         && (is_older
                             || rival.fence == claim.fence && (rival.held.is_none() || is_unknown))
-                        && claim.held <= Some(rival.kept_until())
+                        // A release takes time to get here from a node that has been out of reach.
+                        && claim.held <= Some(rival.kept_until() + CATCHING_UP * u32::from(is_unknown))
                 };
                 self.rivals(claim)
                     .any(may_win)

@@ -148,17 +148,13 @@ impl Schedules {
                 is_redelivered,
             } => {
                 let schedule = self.schedules.entry(number).or_default();
-                if !is_redelivered && schedule.ticks.iter().any(|tick| tick.id == id) {
-                    return Err(format!(
-                        "a run of schedule {number} is repeated on host {host} without a warning"
-                    ));
-                }
+                let is_repeat = schedule.ticks.iter().any(|tick| tick.id == id);
                 tally.add_if(
                     !schedule.may_have_twin(faults, truth),
                     "schedule owed its pace",
                 );
                 let mut problem = schedule.find_repetition(id, faults);
-                if schedule.ticks.iter().all(|tick| tick.id != id) {
+                if !is_repeat {
                     problem = problem.or(schedule.find_wrong_start(version, faults, truth));
                     schedule.starts.push(truth.at);
                 }
@@ -170,6 +166,11 @@ impl Schedules {
                     ended: None,
                     is_done: false,
                 });
+                if is_repeat && !is_redelivered {
+                    return Err(format!(
+                        "a run of schedule {number} is repeated on host {host} without a warning"
+                    ));
+                }
                 if let Some(problem) = problem.filter(|_| !schedule.may_have_twin(faults, truth)) {
                     return Err(format!(
                         "schedule {number} runs on host {host}, but {problem}"
