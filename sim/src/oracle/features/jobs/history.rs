@@ -393,7 +393,7 @@ impl History {
     }
 
     fn may_end_as(&self, end: &Description, faults: &Faults, truth: &GroundTruth) -> bool {
-        // The result of a deleted job must not pass for that of the next job with its key.
+        // If a job was deleted and its key was used again, the runs of the deleted job do not count.
         let is_outdated = |run: &Run| {
             self.deleted > Some(run.began)
                 && self.is_key_reused(faults)

@@ -46,7 +46,7 @@ struct Search {
     submissions: usize,
 }
 
-/// What some stores know of a key.
+/// The combined answers of the stores that were asked for the job with a key.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Findings {
     /// The order of the latest job, and its receipt with the most copies. The holder of an early copy cannot vouch for the owner's.
