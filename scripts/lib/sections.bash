@@ -22,8 +22,7 @@ section() { # TITLE COMMAND...
     collect_finished
 }
 
-# Starts sections at the lowest priority, so that they use the processors while others wait. Their
-# output appears when they have finished.
+# Starts a section beside the following ones. Its output appears when it has finished.
 # shellcheck disable=SC2030,SC2031 # the job has its own, empty list of jobs
 in_background() { # COMMAND...
     set -m # gives the job a process group, so that `finish` can end all of its processes
@@ -31,14 +30,15 @@ in_background() { # COMMAND...
         background=()
         note=' (in the background)'
         trap name_failure EXIT
-        job=$BASHPID
-        exec &>"$logs/$job"
-        renice -n 19 -p "$job" >/dev/null
+        exec &>"$logs/$BASHPID"
         "$@"
     ) </dev/null &
     set +m
     background+=($!)
 }
+
+# Runs a program at the lowest priority, so that it uses the processors while the tests wait.
+in_spare_time() { nice -n 19 "$@"; }
 
 # Waits for a background job and prints its output. Ends the script if the job has failed.
 collect() { # INDEX
