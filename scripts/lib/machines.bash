@@ -21,11 +21,11 @@ start_process() { # NODE PATH COMMAND...
 
 # Runs the image in $dir/bundle with a read-only root and without capabilities. Arguments replace
 # the image's command.
-start_container() { # NODE [FILE:MOUNT...] -- [ARGUMENT...]
-    local node=$1 mounts=() library
+start_container() { # NODE [FILE:MOUNT | VARIABLE=VALUE]... -- [ARGUMENT...]
+    local node=$1 mounts=() variables=() library
     shift
     while [[ $1 != -- ]]; do
-        mounts+=("$1")
+        if [[ $1 == /* ]]; then mounts+=("$1"); else variables+=("$1"); fi
         shift
     done
     # A program for development is not static.
@@ -36,10 +36,11 @@ start_container() { # NODE [FILE:MOUNT...] -- [ARGUMENT...]
     jq --arg rootfs "$dir/bundle/rootfs" --arg net "/run/netns/$(ns "$node")" \
         --arg mounts "$(printf '%s\n' "${mounts[@]}")" --arg arguments "$(printf '%s\n' "${@:2}")" '
         .root = {path: $rootfs, readonly: true} | .process += {terminal: false, capabilities: {}}
+        | .process.env += $ARGS.positional
         | if $arguments != "" then .process.args = .process.args[:1] + ($arguments | split("\n")) else . end
         | (.linux.namespaces[] | select(.type == "network")).path = $net
         | .mounts += [$mounts | split("\n")[] | split(":") | {source: .[0], destination: .[1], options: ["bind"]}]
-        ' "$dir/bundle/config.json" >"$dir/$node/config.json"
+        ' "$dir/bundle/config.json" --args "${variables[@]}" >"$dir/$node/config.json"
     rm -f "$dir/$node/container"
     runc run --bundle "$dir/$node" --pid-file "$dir/$node/container" "$(ns "$node")" </dev/null &>>"$dir/$node.log" &
     eventually test -s "$dir/$node/container"
