@@ -13,7 +13,7 @@ use tracing::warn;
 use crate::link::Link;
 use crate::link::links::Links;
 use crate::peer::path::Findings;
-use crate::{CloseCode, LinkPath, Path, Peer};
+use crate::{CloseCode, LinkPath, Path, PathState, Peer};
 
 /// Keeps each peer's [`Path`] up to date, keeps idle links alive, closes silent ones, reports those
 /// that need a better path, and warns of missing links. Runs until the transport ends.
@@ -109,14 +109,15 @@ fn close_if_needed(dormant: &Link) {
 }
 
 /// Finds out whether a relayed link is silent because of its relay. That is not held against the peer
-/// until the relay is down, so that the link has time to move.
+/// at first, so that the link has time to move.
+///
+/// The excuse ends once the relay is unreachable or has no link. Witnesses may keep such a relay up for
+/// any length of time, and it must not hide the peer's death meanwhile.
 fn check_relay(links: &Links, link: &Link, relay: &NodeId) {
     let now = Instant::now();
-    if links.peer(relay).path().is_down() {
+    let is_reachable = |hop: &Arc<Link>| hop.peer.path().state() != PathState::Unreachable;
+    let Some(hop) = links.link(relay).filter(is_reachable) else {
         return;
-    }
-    let Some(hop) = links.link(relay) else {
-        return link.peer.path().excuse_silence(now);
     };
     match hop.peer.path().silent_from(Some(hop.measure())) {
         // An acknowledgement that is only just overdue is ordinary jitter. Excusing the peer for that would
