@@ -22,6 +22,8 @@ pub(crate) struct Notes {
     pub(super) traceback: Option<Arc<str>>,
     /// The beginning of the task's payload, kept after the result has replaced the task.
     pub(super) payload: Option<Excerpt>,
+    /// The number of the last attempt that was counted as a failure.
+    pub(super) failed_attempt: Option<u32>,
 }
 
 /// The beginning of a payload.

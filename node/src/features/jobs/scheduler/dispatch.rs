@@ -448,6 +448,7 @@ impl Dispatch {
             }
             let mut new = after_report(ledger, &old, JobState::Running, node, number);
             new.record.set_mark(mark);
+            retries::take_back_failure(&mut new.record, number);
             return ledger.decide(Some(old), new);
         }
         if let Some(mark) = mark

@@ -56,6 +56,16 @@ pub(super) fn apply(time: Time, record: &mut Record, outcome: &Outcome, remarks:
     ) && !record.status.state.has_ended()
 }
 
+/// Takes back the failure of an attempt that turns out to be running, because its end will be counted again.
+///
+/// An agent may resume an attempt on a new node just while the former node reports a missed deadline.
+pub(super) fn take_back_failure(record: &mut Record, attempt: u32) {
+    if record.notes.failed_attempt == Some(attempt) {
+        record.notes.failed_attempt = None;
+        record.status.failures = record.status.failures.saturating_sub(1);
+    }
+}
+
 /// Whether the job may be the one that crashes its workers, or may fail for good because a neighbour does.
 pub(super) fn runs_alone(record: &Record) -> bool {
     let Record { spec, status, .. } = record;
@@ -66,6 +76,7 @@ pub(super) fn runs_alone(record: &Record) -> bool {
 fn fail(time: Time, record: &mut Record, error: &str, backoff: Duration) {
     let status = &mut record.status;
     status.failures = status.failures.saturating_add(1);
+    record.notes.failed_attempt = Some(status.attempt);
     if status.failures >= record.spec.attempts {
         return fail_for_good(time, record, error);
     }

@@ -216,3 +216,30 @@ fn late_report_of_the_node_that_an_agent_has_left_does_not_revive_its_attempt() 
     cluster.tell(0, JobMessage::Report(late));
     assert_eq!(cluster.state(0, id), Some(JobState::Waiting));
 }
+
+#[test]
+fn attempt_that_fails_on_the_former_node_while_it_is_resumed_counts_once() {
+    let mut cluster = Cluster::new(2);
+    let mark = Mark(std::num::NonZeroU64::MIN);
+    let profile = WorkerProfile {
+        mark: Some(mark),
+        ..worker(1)
+    };
+    cluster.tell(0, JobMessage::Report(Report::Joined(1, profile)));
+    let mut job = job();
+    Arc::make_mut(&mut job.spec).attempts = 2;
+    let id = cluster.submit(job);
+    cluster.tell(0, JobMessage::Report(Report::Left(1)));
+    cluster.answer(0, Outcome::Abandoned);
+
+    let mut tell_from_new_node = |report| {
+        let input = Input::Messages(name(1), vec![JobMessage::Report(report)]);
+        cluster.nodes[0].inputs.push(input);
+        cluster.run();
+        cluster.state(0, id)
+    };
+    let resumed = Report::Resumed(id, 1, mark);
+    assert_eq!(tell_from_new_node(resumed), Some(JobState::Running));
+    let ended = Report::ended(id, 1, Outcome::Abandoned);
+    assert_eq!(tell_from_new_node(ended), Some(JobState::Waiting));
+}
