@@ -161,13 +161,10 @@ build_binary() {
 # Starts another target directory with a copy of the dependencies that are built already, so that
 # cargo builds only the crates of Tidings there. Does nothing if that directory has a build.
 copy_dependencies() { # TARGET_DIRECTORY
-    local from=${CARGO_TARGET_DIR:-$root/target}/debug to
-    [[ -d $from/.fingerprint && ! -d $1/debug ]] || return 0
-    mkdir -p "$1/debug"
-    to=$(readlink -f "$1/debug")
-    (cd "$from" && find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*tidings*' \
-        \( -type d -o -name 'lib*' -o -name '*.d' \) \
-        -exec cp -a --reflink=auto --parents --target-directory "$to" {} +)
+    local from=${CARGO_TARGET_DIR:-$root/target}/debug/build to=$1/debug/build
+    [[ -d $from && ! -d $to ]] || return 0
+    mkdir -p "$to"
+    find "$from" -mindepth 1 -maxdepth 1 ! -name 'tidings*' -exec cp -a --reflink=auto --target-directory "$to" {} +
 }
 
 # --- Processes: signal only those that the scripts started -----------------------------------
