@@ -295,10 +295,11 @@ impl History {
                 && self.submits[0].at <= *recovered
                 && !self.runs.iter().any(is_unaffected)
         });
-        // The heir of a removed node begins to wait only when it takes over.
-        let taken_over =
-            recovered.map(|at| (at + faults.wait_for_removed()).max(faults.turns_wait_until()));
-        left.chain(taken_over)
+        // An owner begins to wait only once the worker's node has answered it again, and the heir of a removed node
+        // only when it takes over.
+        let delay = faults.wait_for_removed().max(SETTLE);
+        let restarted = recovered.map(|at| (at + delay).max(faults.turns_wait_until()));
+        left.chain(restarted)
             .max()
             .map_or(Duration::ZERO, |since| since + self.wait_for_agent())
     }
