@@ -194,8 +194,8 @@ fn wake_up_that_a_replaced_owner_has_confirmed_reaches_the_new_owner() {
     assert!(cluster.offers.is_empty());
 }
 
-#[test]
-fn late_report_of_the_node_that_an_agent_has_left_does_not_revive_its_attempt() {
+/// Returns two nodes, of which node 0 has a worker that can resume its attempts, and the mark of that worker.
+fn cluster_with_resuming_worker() -> (Cluster, Mark) {
     let mut cluster = Cluster::new(2);
     let mark = Mark(std::num::NonZeroU64::MIN);
     let profile = WorkerProfile {
@@ -203,6 +203,12 @@ fn late_report_of_the_node_that_an_agent_has_left_does_not_revive_its_attempt() 
         ..worker(1)
     };
     cluster.tell(0, JobMessage::Report(Report::Joined(1, profile)));
+    (cluster, mark)
+}
+
+#[test]
+fn late_report_of_the_node_that_an_agent_has_left_does_not_revive_its_attempt() {
+    let (mut cluster, mark) = cluster_with_resuming_worker();
     let id = cluster.submit(job());
     let on_new_node = [
         Report::Resumed(id, 1, mark),
@@ -219,13 +225,7 @@ fn late_report_of_the_node_that_an_agent_has_left_does_not_revive_its_attempt() 
 
 #[test]
 fn attempt_that_fails_on_the_former_node_while_it_is_resumed_counts_once() {
-    let mut cluster = Cluster::new(2);
-    let mark = Mark(std::num::NonZeroU64::MIN);
-    let profile = WorkerProfile {
-        mark: Some(mark),
-        ..worker(1)
-    };
-    cluster.tell(0, JobMessage::Report(Report::Joined(1, profile)));
+    let (mut cluster, mark) = cluster_with_resuming_worker();
     let mut job = job();
     Arc::make_mut(&mut job.spec).attempts = 2;
     let id = cluster.submit(job);
