@@ -9,15 +9,16 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::error::Error;
+use super::state::HttpState;
 
 /// The parameter in the path of a request.
 pub(super) struct Path<T>(pub(super) T);
 
-impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T> {
+impl<T: DeserializeOwned + Send> FromRequestParts<HttpState> for Path<T> {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
-        let path = extract::Path::from_request_parts(parts, state).await;
+    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, Error> {
+        let path = extract::Path::from_request_parts(parts, &()).await;
         Ok(Self(path.map_err(|e| Error::bad_request(e.body_text()))?.0))
     }
 }
@@ -25,10 +26,10 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T>
 /// The query of a request.
 pub(super) struct Query<T>(pub(super) T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
+impl<T: DeserializeOwned> FromRequestParts<HttpState> for Query<T> {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, Error> {
         let query = extract::Query::try_from_uri(&parts.uri);
         Ok(Self(
             query.map_err(|e| Error::bad_request(e.body_text()))?.0,
@@ -40,15 +41,15 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
 /// editors save one. An error names the field.
 pub(super) struct JsonBody<T>(pub(super) T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
+impl<T: DeserializeOwned> FromRequest<HttpState> for JsonBody<T> {
     type Rejection = Error;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
+    async fn from_request(request: Request, _: &HttpState) -> Result<Self, Error> {
         if !is_json(request.headers()) {
             let problem = "the body must be JSON, with the header `Content-Type: application/json`";
             return Err(Error::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, problem));
         }
-        let body = Bytes::from_request(request, state).await;
+        let body = Bytes::from_request(request, &()).await;
         let body = body.map_err(|error| Error::new(error.status(), error.body_text()))?;
         parse(&body).map(Self)
     }

@@ -3,11 +3,15 @@
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
+use axum::response::Response;
 use axum::routing::{MethodRouter, get, on};
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use serde_json::{Map, Value};
 
 use super::openapi;
@@ -21,13 +25,11 @@ pub(super) struct RouteTable {
 }
 
 impl RouteTable {
-    pub(super) fn add<T: 'static>(&mut self, route: Route, handler: impl Handler<T, HttpState>) {
+    pub(super) fn add<T>(&mut self, route: Route, handler: impl Handler<T, HttpState>) {
         let method = route.method.parse::<Method>().ok();
         let filter = method.and_then(|method| method.try_into().ok());
-        self.serve(
-            route.path,
-            on(filter.expect("routes have standard methods"), handler),
-        );
+        let filter = filter.expect("routes have standard methods");
+        self.serve(route.path, on(filter, BoxedHandler::new(handler)));
         self.describe(route);
     }
 
@@ -61,5 +63,26 @@ impl RouteTable {
             )
         };
         self.router.route(path, get(send))
+    }
+}
+
+/// A handler without its type. axum has a stack of services for each type of handler, and compiling
+/// one for every route would take a quarter of this crate's build.
+#[derive(Clone)]
+struct BoxedHandler(Arc<dyn Fn(Request, HttpState) -> BoxFuture<'static, Response> + Send + Sync>);
+
+impl BoxedHandler {
+    fn new<T>(handler: impl Handler<T, HttpState>) -> Self {
+        Self(Arc::new(move |request, state| {
+            handler.clone().call(request, state).boxed()
+        }))
+    }
+}
+
+impl Handler<(), HttpState> for BoxedHandler {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, state: HttpState) -> Self::Future {
+        (self.0)(request, state)
     }
 }
