@@ -92,9 +92,6 @@ pub(crate) fn read_token_keys(
                 );
             }
         }
-        // The error of the conversion would quote the value.
-        let is_text = entry.get("secret").is_none_or(Json::is_string);
-        ensure!(is_text, "in {source}: token_keys: a secret needs quotes");
     }
     let keys: TokenKeysConfig = convert(path, values)?;
     keys.parse(access)
@@ -104,8 +101,23 @@ pub(crate) fn read_token_keys(
 
 /// Converts the values of a file. An error names the file and the key.
 pub(crate) fn convert<T: DeserializeOwned>(path: &Path, values: &Json) -> anyhow::Result<T> {
-    serde_path_to_error::deserialize(values)
-        .map_err(|error| anyhow!("in {}: {}: {}", path.display(), error.path(), error.inner()))
+    serde_path_to_error::deserialize(values).map_err(|error| {
+        let problem = error.inner().to_string();
+        let problem = describe_wrong_type(&problem).unwrap_or(problem);
+        anyhow!("in {}: {}: {problem}", path.display(), error.path())
+    })
+}
+
+/// Rewrites serde's message about a value of the wrong type without that value, which may be a secret.
+fn describe_wrong_type(problem: &str) -> Option<String> {
+    let problem = problem.strip_prefix("invalid type: ")?;
+    let (found, expected) = problem.rsplit_once(", expected ")?;
+    let kind = found.split(['"', '`']).next()?.trim_end();
+    let hint = match (kind, expected) {
+        ("integer" | "floating point" | "boolean", "a string") => "; a text needs quotes",
+        _ => "",
+    };
+    Some(format!("invalid type: {kind}, expected {expected}{hint}"))
 }
 
 /// Decodes UTF-8, and UTF-16 with a byte-order mark. All kinds of line ends become `\n`.
@@ -201,6 +213,27 @@ mod tests {
             ("no last line end", text.trim_end().as_bytes().to_vec()),
         ] {
             assert_eq!(read_bytes(&bytes), Ok(expected.clone()), "{kind}");
+        }
+    }
+
+    #[test]
+    fn value_of_the_wrong_type_is_not_shown_because_it_may_be_a_secret() {
+        for (text, problem) in [
+            (
+                "[[identities]]\nname = 'a'\npassword = 123456",
+                "identities[0].password: invalid type: integer, expected a string; a text needs quotes",
+            ),
+            (
+                "[[token_keys]]\nsecret = 123.456",
+                "token_keys[0].secret: invalid type: floating point, expected a string; a text needs quotes",
+            ),
+            (
+                "token_keys = 'a secret, expected `nowhere`'",
+                "token_keys: invalid type: string, expected a sequence",
+            ),
+        ] {
+            let expected = format!("in FILE: {problem}");
+            assert_eq!(read_bytes(text.as_bytes()), Err(expected));
         }
     }
 
