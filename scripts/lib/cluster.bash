@@ -169,27 +169,31 @@ copy_dependencies() { # TARGET_DIRECTORY
 
 # --- Processes: signal only those that the scripts started -----------------------------------
 
-# Prints the start time of a process in clock ticks. Fails if it has ended or is a zombie.
-started_at() {
+# Sets `ticks` to the start time of a process in clock ticks. Fails if it has ended or is a zombie.
+# It starts no process itself, because scripts call it in loops.
+read_start_time() { # PID
     local stat
-    stat=$(cat "/proc/$1/stat" 2>/dev/null) || return 1
+    { read -r stat <"/proc/$1/stat"; } 2>/dev/null || return 1
     read -ra stat <<<"${stat##*) }"
-    [[ ${stat[0]} != Z ]] && echo "${stat[19]}"
+    ticks=${stat[19]}
+    [[ ${stat[0]} != Z ]]
 }
 
 remember_process() { # FILE PID
-    echo "$2 $(started_at "$2" || echo gone)" >"$1"
+    local ticks
+    read_start_time "$2" || ticks=gone
+    echo "$2 $ticks" >"$1"
 }
 
 # Signals the process remembered in a file. Fails if that process has ended. Signal 0 only checks.
 signal_process() { # FILE SIGNAL
-    local pid start
-    [[ -f $1 ]] && read -r pid start <"$1" && [[ $(started_at "$pid") == "$start" ]] &&
+    local pid start ticks
+    [[ -f $1 ]] && read -r pid start <"$1" && read_start_time "$pid" && [[ $ticks == "$start" ]] &&
         kill -s "$2" "$pid" 2>/dev/null
 }
 
 pid_file() { echo "$dir/$1/pid"; }
-runs() { signal_process "$(pid_file "$1")" 0; }
+runs() { signal_process "$dir/$1/pid" 0; }
 
 # Waits until all these nodes have ended. Fails if one still runs after STOP_SECONDS.
 wait_stopped() {
@@ -197,7 +201,7 @@ wait_stopped() {
     for node in "$@"; do
         while runs "$node"; do
             ((SECONDS < deadline)) || return 1
-            sleep 0.01
+            sleep 0.05
         done
     done
 }

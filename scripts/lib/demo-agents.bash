@@ -7,7 +7,7 @@ as() { TIDINGS_TOKEN=$1 "$bin" "${@:3}" --server "$(client_of "$2")"; } # IDENTI
 agent() { start_program "$1" "$python" "$root/tests/python/fleet.py" "${@:2}"; } # NAME ARGUMENT...
 last_said() { tail -n 1 "$dir/agents/$1.heard"; }
 refusal() { if "$@" 2>&1; then echo accepted; fi; }
-has_policy() { sleep 0.02; grep -q "clients are served by the cluster's policy" "$dir/$1.log"; }
+has_policy() { grep -q "clients are served by the cluster's policy" "$dir/$1.log"; }
 
 identity() { # NAME ROLE
     printf '[[identities]]\nname = "%s"\nrole = "%s"\ntoken = "sha256:%s"\n' "$1" "$2" "$(printf %s "$1" | sha256sum | cut -d' ' -f1)"
@@ -89,7 +89,7 @@ echo '{"required": ["temp"]}' >"$dir/weather.json"
 TIDINGS_TOKEN=intern "$bin" topics describe weather.sf --json-schema "$dir/weather.json" --http "$(http_of n3)" >/dev/null
 as intern n3 pub weather.sf '{"temp": 18}' --keep
 since=$(now_ms)
-is_kept() { sleep 0.02; grep -qx 'tidings_kept_messages 1' < <(curl --silent "http://$(http_of "$1")/metrics"); }
+is_kept() { grep -qx 'tidings_kept_messages 1' < <(curl --silent "http://$(http_of "$1")/metrics"); }
 wait_for "n2 keeps the weather" is_kept n2
 wait_for "n1 has stored the schema" test -e "$dir/n1/data/schemas.jsonl"
 "$here/cluster/kill" n3 --name "$name"
@@ -110,7 +110,7 @@ agent asker ask "$(client_of n1)" "$collector"
 wait_for "the answer" said asker answer 1
 check "the program's answer" "$(last_said asker)" "answer INDEX for supervisor"
 chain() { curl --silent "http://$collector/"; }
-is_whole() { sleep 0.02; (($(chain | wc -l) == 7)); }
+is_whole() { (($(chain | wc -l) == 7)); }
 wait_for "the trace is whole" is_whole
 chain | sed 's/^/    /'
 check "the collector has one chain of spans" "$(chain | paste -sd,)" \
@@ -122,7 +122,6 @@ since=$(now_ms)
 wait_for "n3 is back" nodes_agree 3 "${nodes[@]}"
 # Its key makes it harmless to submit a job again, until a second node has the copy.
 is_on_two_disks() { # TOPIC PAYLOAD
-    sleep 0.02
     receipt=$(as supervisor n3 job submit "$1" "$2" --key demo --json 2>/dev/null)
     [[ $receipt == *'"copies_on_disk":2'* ]]
 }
@@ -134,7 +133,7 @@ since=$(now_ms)
 # The first worker never finishes. Its program ends with it, when it can no longer report progress.
 TIDINGS_TOKEN=intern start_program slow "$bin" job work 'render.*' --server "$(client_of n1)" \
     --run 'while echo rendering >&2; do sleep 0.1; done'
-has_begun() { sleep 0.02; grep -qs rendering "$dir/agents/slow.errors"; }
+has_begun() { grep -qs rendering "$dir/agents/slow.errors"; }
 wait_for "the first worker begins" has_begun
 told "another node has taken over, and a worker on n1 has the job" "$took"
 
@@ -142,7 +141,7 @@ say "The worker is killed. Another one finishes the job, and the agent comes bac
 # shellcheck disable=SC2016 # the worker's shell expands it
 TIDINGS_TOKEN=intern start_program quick "$bin" job work 'render.*' --server "$(client_of n2)" \
     --run 'echo "$(cat) for $TIDINGS_SENDER_IDENTITY"'
-is_waiting() { sleep 0.02; grep -qs 'waiting for jobs' "$dir/agents/quick.errors"; }
+is_waiting() { grep -qs 'waiting for jobs' "$dir/agents/quick.errors"; }
 wait_for "the second worker waits" is_waiting
 since=$(now_ms)
 signal_process "$dir/agents/slow.pid" KILL

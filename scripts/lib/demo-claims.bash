@@ -6,7 +6,7 @@ start_planner() { # AGENT NODE
     start_program "$1" "$bin" claim planner --agent "$1" --ttl 30s --server "$(client_of "$2")" \
         --run 'echo "$TIDINGS_FENCE"; exec sleep 600'
 }
-is_planning() { sleep 0.02; [[ -s $dir/agents/$1.heard ]]; } # AGENT
+is_planning() { [[ -s $dir/agents/$1.heard ]]; } # AGENT
 has_standby() { claims=$("$bin" claims --http "$(http_of n1)") && [[ $claims == *planner-a*planner-b* ]]; }
 
 say "Two agents claim the name 'planner'. One runs its program, and the other takes over when it is killed."

@@ -48,7 +48,6 @@ knows() { was_told "$1" "$2" || grep -qx "read weather://$2" < <(heard_since "$1
 
 all_know() { # CHANGE...
     local change client
-    sleep 0.01
     for change in "$@"; do
         for client in "${clients[@]}"; do
             knows "$client" "$change" || return 1
