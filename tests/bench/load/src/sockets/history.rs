@@ -159,6 +159,7 @@ fn replay(servers: &RunningServers, is_jetstream: bool, count: u64) -> Result<u6
             client.send(pull.as_bytes())?;
             pulled += PULL;
         }
+        let received_before = received;
         receive(&mut client, |message| {
             if let Some(stamp) = message.payload.first_chunk() {
                 let number = Stamp::read(stamp).sequence;
@@ -170,6 +171,10 @@ fn replay(servers: &RunningServers, is_jetstream: bool, count: u64) -> Result<u6
             }
             Ok(())
         })?;
+        if received == received_before {
+            // A server drops a pull if the subscription of the new consumer has not reached it yet.
+            pulled = received;
+        }
     }
     Ok(last.unwrap_or(0))
 }
