@@ -134,26 +134,43 @@ impl LightPeer {
     }
 }
 
+/// Like a real peer, it sends the next page of a digest only after the answer to the previous page.
+/// The node would withhold an earlier answer, and begin another exchange instead.
 async fn echo(transport: Transport, mut gossip: GossipReceiver, node: SocketAddr) {
+    let send = |message| _ = transport.gossip(node, message);
+    let mut pages = VecDeque::new();
+    let mut awaits_answer = false;
     while let Some((_, message)) = gossip.recv().await {
-        let syn_ack = syn_ack_with_the_digest_of(&message);
-        if syn_ack.is_some() || message.starts_with(b"P1") {
-            for message in syn_ack.into_iter().chain([message]) {
-                let _ = transport.gossip(node, message);
+        match find_kind(&message) {
+            _ if message.starts_with(b"P1") => send(message),
+            Some((position, SYN)) => {
+                send(syn_ack_with_the_digest_of(&message, position));
+                pages.push_back(message);
             }
+            Some((_, SYN_ACK)) => awaits_answer = false,
+            _ => {}
+        }
+        if let Some(page) = pages.pop_front_if(|_| !awaits_answer) {
+            send(page);
+            awaits_answer = true;
         }
     }
 }
 
-/// Returns `None` if the message is no Syn.
-fn syn_ack_with_the_digest_of(syn: &[u8]) -> Option<Bytes> {
-    let head = syn
-        .windows(3)
-        .position(|bytes| bytes == &EMPTY_SYN_ACK[..3])?;
-    let kind = Some(head + 3).filter(|at| syn.get(*at) == Some(&0))?;
+/// Returns the position and the value of the byte that gives the kind of a gossip message.
+fn find_kind(message: &[u8]) -> Option<(usize, u8)> {
+    let head = &EMPTY_SYN_ACK[..3];
+    let mut windows = message.windows(head.len());
+    let position = windows.position(|bytes| bytes == head)? + head.len();
+    Some((position, *message.get(position)?))
+}
+
+fn syn_ack_with_the_digest_of(syn: &[u8], kind_position: usize) -> Bytes {
     let cluster_bytes = size_of::<u16>() + ClusterName::default().as_str().len();
-    let digest = syn.get(kind + 1..syn.len().checked_sub(cluster_bytes)?)?;
-    Some([&syn[..kind], &[1], digest, &[0]].concat().into())
+    let digest = &syn[kind_position + 1..syn.len() - cluster_bytes];
+    [&syn[..kind_position], &[SYN_ACK], digest, &[0]]
+        .concat()
+        .into()
 }
 
 impl Receive for Receiver {
@@ -202,6 +219,8 @@ impl ChangeSink for IgnoredChanges {
     }
 }
 
+const SYN: u8 = 0;
+const SYN_ACK: u8 = 1;
 /// The answer of a node that knows nothing, to which a membership replies with its whole state.
 const EMPTY_SYN_ACK: &[u8] = &[0x53, 0xb0, 0, 1, 0, 0, 0];
 /// An empty page. The only question of an idle node asks for the kept messages, once after its start.
