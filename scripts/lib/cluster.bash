@@ -193,7 +193,7 @@ signal_process() { # FILE SIGNAL
 }
 
 pid_file() { echo "$dir/$1/pid"; }
-runs() { signal_process "$dir/$1/pid" 0; }
+runs() { signal_process "$(pid_file "$1")" 0; }
 
 # Waits until all these nodes have ended. Fails if one still runs after STOP_SECONDS.
 wait_stopped() {
