@@ -1,4 +1,6 @@
 //! Extractors that refuse a request with an [`Error`], so that every refusal is JSON.
+//!
+//! They are not generic over the state, because the compiler would prove at every use that the whole node is `Send`.
 
 use axum::body::Bytes;
 use axum::extract::{self, FromRequest, FromRequestParts, Request};

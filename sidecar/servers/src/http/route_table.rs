@@ -66,8 +66,8 @@ impl RouteTable {
     }
 }
 
-/// A handler without its type. axum has a stack of services for each type of handler, and compiling
-/// one for every route would take a quarter of this crate's build.
+/// A handler with its type erased. axum's generic services are compiled once for each type of handler, so
+/// one type for all routes makes this crate much quicker to build.
 #[derive(Clone)]
 struct BoxedHandler(Arc<dyn Fn(Request, HttpState) -> BoxFuture<'static, Response> + Send + Sync>);
 

@@ -134,8 +134,10 @@ impl LightPeer {
     }
 }
 
-/// Like a real peer, it sends the next page of a digest only after the answer to the previous page.
-/// The node would withhold an earlier answer, and begin another exchange instead.
+/// Sends the node's digests and probes back to it.
+///
+/// Each page of a digest waits for the answer to the previous page, as with a real peer. A node withholds its answer
+/// to a page that comes sooner, and begins a new exchange instead, so the echoes would never end.
 async fn echo(transport: Transport, mut gossip: GossipReceiver, node: SocketAddr) {
     let send = |message| _ = transport.gossip(node, message);
     let mut pages = VecDeque::new();
