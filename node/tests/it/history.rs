@@ -71,6 +71,13 @@ async fn stored(node: &Node, topics: &str) -> Vec<String> {
         .collect()
 }
 
+/// Publishes on a node without peers, where an assured message waits until it is written.
+async fn publish_to_disk(publisher: &Session, number: u32) {
+    let message = message("team.shop", number);
+    let assured = publisher.broadcast_assured(message, AssuredOptions::default());
+    assured.unwrap().await;
+}
+
 fn in_directory(dir: &Path) -> Config {
     Config {
         data_dir: Some(dir.to_owned()),
@@ -337,20 +344,16 @@ async fn history_and_cursors_survive_a_restart_and_a_file_that_was_cut_off() {
 
     let node = start_node(&authority, "n1", None, in_directory(dir.path())).await;
     assert_eq!(stored(&node, "team.>").await, ["1", "2"]);
-    open_session(&node)
-        .0
-        .broadcast(message("team.shop", 3))
-        .unwrap();
+    // A new run first rewrites the file, with its logs in any order. Each message waits for the disk,
+    // so the second one is appended after that, as the last record.
+    let publisher = open_session(&node).0;
+    publish_to_disk(&publisher, 3).await;
     let start = expect(
         &mut follow(&node, "team.shop", start).1,
         &["2", "3", "Live"],
     )
     .await;
-    open_session(&node)
-        .0
-        .broadcast_assured(message("team.shop", 4), AssuredOptions::default())
-        .unwrap()
-        .await;
+    publish_to_disk(&publisher, 4).await;
     node.leave().await;
 
     for name in ["history.0", "history.1"] {
@@ -364,7 +367,7 @@ async fn history_and_cursors_survive_a_restart_and_a_file_that_was_cut_off() {
         }
     }
     let node = start_node(&authority, "n1", None, in_directory(dir.path())).await;
-    assert_eq!(stored(&node, "team.>").await[..2], ["1", "2"]);
+    assert_eq!(stored(&node, "team.>").await, ["1", "2", "3"]);
     expect(&mut follow(&node, "team.shop", start).1, &["Gap", "Live"]).await;
 }
 
@@ -373,18 +376,13 @@ async fn reader_of_a_node_without_peers_is_told_after_a_return_to_an_older_copy_
     let (authority, dir) = (authority(), tempfile::tempdir().unwrap());
     let node = start_node(&authority, "n1", None, in_directory(dir.path())).await;
     let publisher = keep(&node, 9).await;
-    let publish = async |number| {
-        let assured =
-            publisher.broadcast_assured(message("team.shop", number), AssuredOptions::default());
-        assured.unwrap().await
-    };
-    publish(1).await;
+    publish_to_disk(&publisher, 1).await;
     let mut reader = follow(&node, "team.shop", Start::First);
     let start = expect(&mut reader.1, &["1", "Live"]).await;
     drop(reader);
     let file = dir.path().join("history.0");
     let copy = std::fs::read(&file).unwrap();
-    publish(2).await;
+    publish_to_disk(&publisher, 2).await;
     node.leave().await;
 
     std::fs::write(file, copy).unwrap();
