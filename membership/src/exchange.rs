@@ -54,7 +54,7 @@ pub(crate) struct Exchange {
 /// The consequences of a peer's message.
 #[derive(Debug, Default)]
 pub(crate) struct Received {
-    pub(crate) answer: Option<Vec<u8>>,
+    pub(crate) answer: Option<Answer>,
     /// The range about which to send the peer another Syn.
     pub(crate) next: Option<NameRange>,
     /// Whether a state has changed.
@@ -65,6 +65,14 @@ pub(crate) struct Received {
     pub(crate) dropped: [u64; Fault::ALL.len()],
     /// The nodes whose changes were dropped because of the limits on states.
     pub(crate) without_room: Vec<NodeRun>,
+}
+
+/// A SynAck or an Ack.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) message: Vec<u8>,
+    /// The length of the message without its digest.
+    pub(crate) delta_bytes: usize,
 }
 
 /// Tells whether this node has first-hand evidence that an incarnation runs.
@@ -186,7 +194,7 @@ impl Exchange {
         message: &GossipMessage,
         is_running: IsRunning<'_>,
         now: Instant,
-    ) -> Option<Vec<u8>> {
+    ) -> Option<Answer> {
         match message.kind {
             MessageKind::Syn if self.long_answers.is_repetition(&to.node, message, now) => None,
             MessageKind::Syn => {
@@ -199,14 +207,22 @@ impl Exchange {
                     self.long_answers
                         .record(&to.node, message, answer.len(), now);
                 }
-                Some(answer)
+                let entries = digest.iter().map(|entry| DigestEntry::bytes(&entry.node));
+                Some(Answer {
+                    delta_bytes: answer.len() - entries.sum::<usize>(),
+                    message: answer,
+                })
             }
             MessageKind::SynAck => {
                 let offered = self.offered(to, &message.range, &message.digest, is_running);
                 if offered.is_empty() {
                     return None;
                 }
-                Some(self.fill(DeltaWriter::ack(&message.range), &offered).await)
+                let answer = self.fill(DeltaWriter::ack(&message.range), &offered).await;
+                Some(Answer {
+                    delta_bytes: answer.len(),
+                    message: answer,
+                })
             }
             MessageKind::Ack => None,
         }

@@ -70,7 +70,7 @@ async fn feed_guard(input: &[u8]) {
             .receive(&run(2, 1), message, &|_| true, Instant::now())
             .await;
         if let Some(answer) = received.ok().and_then(|received| received.answer) {
-            assert!(GossipMessage::read(&answer, cluster().as_str()).is_ok());
+            assert!(GossipMessage::read(&answer.message, cluster().as_str()).is_ok());
         }
     }
 }

@@ -69,7 +69,7 @@ impl TestNode {
         from: &NodeRun,
         bytes: impl AsRef<[u8]>,
     ) -> Option<Vec<u8>> {
-        self.take(from, bytes.as_ref()).await.answer
+        Some(self.take(from, bytes.as_ref()).await.answer?.message)
     }
 
     /// Returns a Syn about the first page of all names.
@@ -95,10 +95,9 @@ impl TestNode {
         for (fault, times) in Fault::ALL.into_iter().zip(received.dropped) {
             self.counters.add_faults(fault, times);
         }
-        received
-            .answer
-            .as_deref()
-            .inspect(|answer| check_sent(answer));
+        if let Some(answer) = &received.answer {
+            check_sent(&answer.message);
+        }
         received
     }
 

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::contact::Contact;
+use crate::exchange::Answer;
 use crate::fault::Fault;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::transfers::Transfers;
@@ -76,12 +77,15 @@ impl Port {
     }
 
     /// Sends a SynAck or an Ack, unless it is long and another long one is on its way to this peer.
-    pub(super) fn answer(&mut self, to: &NodeRun, message: Vec<u8>) {
-        let is_long = message.len() >= LONG_BYTES_MIN;
+    ///
+    /// The digest does not count. A withheld answer makes the exchange begin again, so one with
+    /// several pages might never reach its last page.
+    pub(super) fn answer(&mut self, to: &NodeRun, answer: Answer) {
+        let is_long = answer.delta_bytes >= LONG_BYTES_MIN;
         if is_long && self.transfers.withhold(to) {
             return;
         }
-        self.send(&to.clone().into(), message);
+        self.send(&to.clone().into(), answer.message);
         let links = self.shared.links().filter(|_| is_long);
         if let Some(delivery) = links.and_then(|links| links.gossip_delivery(to)) {
             self.transfers.begin(to.clone(), delivery);
@@ -129,7 +133,7 @@ impl Port {
     }
 }
 
-/// An answer below this size is so cheap that its delivery is not tracked.
+/// A delta below this size is so cheap that its delivery is not tracked.
 const LONG_BYTES_MIN: usize = 4_096;
 /// The least time between two warnings about dropped parts.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);

@@ -41,6 +41,34 @@ async fn digests_that_have_waited_behind_a_long_message_do_not_multiply_the_rest
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn exchange_of_several_pages_ends_although_confirmations_come_late() {
+    let board = Switchboard::default();
+    let (mut nodes, mut readers) = (Vec::new(), Vec::new());
+    for n in 0..2 {
+        let node = Node::start(&board, n, &[]).await;
+        let direction = Arc::new(Semaphore::new(1));
+        node.membership
+            .attach_links(SlowLinks::new(&board, n, direction));
+        // A digest lists the linked peers. With these names, it has three pages.
+        for peer in 2..300 {
+            let mut run = setup(peer).run;
+            run.node = format!("{peer:063}").parse().unwrap();
+            readers.push(node.membership.change_reader(run).await);
+        }
+        nodes.push(node);
+    }
+    nodes[0].seeds.send_replace(vec![setup(1).run.addr]);
+    sleep(Duration::from_secs(20)).await;
+
+    let received = || nodes[0].membership.stats().bytes_in;
+    let before = received();
+    sleep(Duration::from_secs(20)).await;
+    let bytes = received() - before;
+    assert!(nodes[0].live().contains(&"n1".to_owned()));
+    assert!(bytes < 100_000, "{bytes} bytes without news");
+}
+
 /// Lets node 0 join `peers` nodes, all with this many topics, and waits until all have all topics.
 /// Returns the nodes, with node 0 last.
 async fn join_slowly(peers: usize, topics: usize) -> Vec<Node> {
@@ -50,12 +78,9 @@ async fn join_slowly(peers: usize, topics: usize) -> Vec<Node> {
     for n in (1..=peers).chain([0]) {
         sleep(Duration::from_secs(2)).await;
         let node = Node::start(&board, n, &[]).await;
-        node.membership.attach_links(SlowLinks {
-            board: board.clone(),
-            local: setup(n).run,
-            direction: directions[n.min(1)].clone(),
-            streams: Mutex::default(),
-        });
+        let direction = directions[n.min(1)].clone();
+        node.membership
+            .attach_links(SlowLinks::new(&board, n, direction));
         // Once buckets have been rewritten, a state is complete only with its last message.
         for half in 0..2 {
             node.join_random(topics / 2, 2 * n as u64 + half);
@@ -85,6 +110,15 @@ enum Queued {
 }
 
 impl SlowLinks {
+    fn new(board: &Switchboard, n: usize, direction: Arc<Semaphore>) -> Self {
+        Self {
+            board: board.clone(),
+            local: setup(n).run,
+            direction,
+            streams: Mutex::default(),
+        }
+    }
+
     fn send(&self, to: &NodeRun, item: Queued) {
         let mut streams = self.streams.lock();
         let stream = streams.entry(to.clone()).or_insert_with(|| self.open(to));
@@ -130,7 +164,10 @@ impl Links for SlowLinks {
     fn gossip_delivery(&self, to: &NodeRun) -> Option<Delivery> {
         let (confirm, confirmed) = oneshot::channel();
         self.send(to, Queued::Confirmation(confirm));
-        Some(Box::pin(async { _ = confirmed.await }))
+        Some(Box::pin(async {
+            _ = confirmed.await;
+            sleep(CONFIRMATION_TIME).await;
+        }))
     }
 
     fn probe(&self, to: &NodeRun, message: Bytes) {
@@ -159,4 +196,6 @@ impl Links for SlowLinks {
 }
 
 const BYTE_TIME: Duration = Duration::from_micros(16);
+/// The peer's reaction to a message may overtake its confirmation.
+const CONFIRMATION_TIME: Duration = Duration::from_millis(300);
 const PATIENCE: Duration = Duration::from_secs(45);

@@ -57,7 +57,7 @@ async fn pages_cover_all_names_and_bring_news_in_both_directions() {
             .len();
         let received = asker.take(&peer.run, &syn_ack).await;
         if let Some(ack) = received.answer {
-            peer.receive(&asker.run, ack).await;
+            peer.receive(&asker.run, ack.message).await;
         }
         next = received.next;
     }
