@@ -123,6 +123,7 @@ pub(crate) fn reconcile(
     };
     let mut draft = Draft::new(before, held.is_none(), event, peers);
     match event {
+        Event::Decided(status) if status.state.has_ended() && copies > 1 => draft.secure_end(),
         Event::Decided(_) | Event::PeersChanged | Event::Stale => {}
         Event::Copy(from, theirs) => draft.merge(from, theirs),
         Event::Share(holder) => draft.add(holder.clone()),
@@ -286,6 +287,14 @@ impl<'a, K: Knowledge> Draft<'a, K> {
             self.lacks_copy = !self.add_copy();
         }
         self.is_decision |= self.status != *self.before.status;
+    }
+
+    /// Adds a holder if no other one can hear of the job's end now. Otherwise a holder that returns while
+    /// this store is down would run the job.
+    fn secure_end(&mut self) {
+        if self.others().all(|holder| self.is_unreachable(holder)) {
+            self.add_copy();
+        }
     }
 
     fn give_away(&mut self) {

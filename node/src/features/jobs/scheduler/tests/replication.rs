@@ -53,6 +53,30 @@ fn an_owner_that_returns_after_the_result_is_forgotten_drops_the_job() {
 }
 
 #[test]
+fn end_reaches_an_absent_holder_although_the_owner_has_crashed_before_its_return() {
+    for end in [JobState::Cancelled, JobState::Done] {
+        let mut cluster = Cluster::unlinked(3);
+        cluster.link([0, 1]);
+        let id = cluster.submit(job());
+        cluster.link(0..3);
+        cluster.suspend(1);
+        if end == JobState::Cancelled {
+            cluster.change(0, id, JobAction::Cancel);
+        } else {
+            cluster.add_worker(0, 1);
+            cluster.answer(0, done());
+        }
+        cluster.suspend(0);
+        cluster.link([1, 2]);
+        cluster.add_worker(1, 1);
+        cluster.pass(2 * HOLD);
+        cluster.pass(2 * HOLD);
+        assert_eq!(cluster.state(1, id), Some(end));
+        assert!(cluster.offers.is_empty());
+    }
+}
+
+#[test]
 fn a_deletion_reaches_an_absent_holder_and_spares_a_later_job_with_its_key() {
     let mut cluster = Cluster::new(2);
     let deleted = cluster.submit(job());
