@@ -211,10 +211,11 @@ impl Streams {
             };
             let elapsed = |since: Duration| truth.at.saturating_sub(since.max(due));
             let lacking = self.quiet.map(|since| follower.lacking_since.max(since));
-            // A follower waits as long for a live node that is silent as for one that is down.
+            // A follower waits as long for a live node that is silent as for one that is down. It does
+            // so twice if an empty answer arrives at the end of the first wait.
             let patience = match truth.absences.present(follower.run, stream.run) {
                 Some(_) => SILENCE_MAX,
-                None => SILENCE_MAX + truth.absences.hold,
+                None => SILENCE_MAX + 2 * truth.absences.hold,
             };
             if elapsed(follower.silent_since) > patience || lacking.map(elapsed) > Some(LACK_MAX) {
                 let written = stream.pushed.len();
@@ -567,8 +568,8 @@ mod tests {
 
     #[test]
     fn silence_and_false_unreachable_reports_are_found() {
-        assert!(Scene::new(Phase::Chaos).holds_after(16_000));
-        assert!(!Scene::new(Phase::Chaos).holds_after(17_000));
+        assert!(Scene::new(Phase::Chaos).holds_after(26_000));
+        assert!(!Scene::new(Phase::Chaos).holds_after(27_000));
         assert!(!Scene::new(Phase::Quiet).holds_after(5_000));
         let mut read = Scene::new(Phase::Chaos);
         assert!(read.chunk(0, true).chunk(1, true).holds_after(60_000));
@@ -583,7 +584,7 @@ mod tests {
         dead.chunk(0, true).chunk(1, true);
         dead.record(TraceEvent::Crashed { host: 0 });
         assert!(
-            !dead.holds_after(17_000),
+            !dead.holds_after(27_000),
             "nobody reports that the node is gone"
         );
         let mut frozen = Scene::new(Phase::Chaos);
