@@ -216,7 +216,12 @@ pub enum JobEvent {
     },
     /// Some paths differ from the plan's usual ones, until the network heals.
     PathsChanged,
-    /// A disk has become full or has begun to hang, or takes writes again.
+    /// A disk has begun to hang.
+    DiskHung {
+        /// The host.
+        host: usize,
+    },
+    /// A disk has become full, or takes writes again.
     DiskFull {
         /// The host.
         host: usize,

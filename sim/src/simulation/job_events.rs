@@ -106,8 +106,7 @@ impl Simulation {
             }
             PlanEvent::HangDisk { .. } => {
                 disk.hang();
-                let is_full = true;
-                JobEvent::DiskFull { host, is_full }
+                JobEvent::DiskHung { host }
             }
             PlanEvent::FreeDisk { .. } => {
                 disk.free();

@@ -45,9 +45,11 @@ pub(super) struct Faults {
     /// The same for each host whose store is failing.
     failing: BTreeMap<usize, Option<Duration>>,
     /// The same for stores that no longer fail, are linked again or have handed over, while peers may not
-    /// know: the news is stuck on a slow or cut path, or the node is frozen or has ended.
+    /// know: the news is stuck on a slow or cut path or behind a hung disk, or the node is frozen or has ended.
     recovered: Vec<Duration>,
+    /// The hosts whose disks are full or hang.
     full: BTreeSet<usize>,
+    hung: BTreeSet<usize>,
     is_cut: bool,
     have_paths_changed: bool,
     /// The number of sessions that flood now.
@@ -117,6 +119,7 @@ impl Faults {
             failing: BTreeMap::new(),
             recovered: Vec::new(),
             full: BTreeSet::new(),
+            hung: BTreeSet::new(),
             is_cut: false,
             have_paths_changed: false,
             floods: 0,
@@ -252,7 +255,8 @@ impl Faults {
                         let due = self.absences.remove(&(host, peer)).flatten();
                         let is_congested =
                             self.have_paths_changed && (self.floods > 0 || self.is_cut);
-                        let may_not_greet = is_congested || truth.hosts[peer].frozen;
+                        let may_not_greet =
+                            is_congested || truth.hosts[peer].frozen || self.hung.contains(&peer);
                         self.recovered.extend(due.filter(|_| may_not_greet));
                     } else {
                         self.absences.entry((host, peer)).or_insert(Some(due));
@@ -284,10 +288,17 @@ impl Faults {
             }
             JobEvent::DiskFull { host, is_full } if is_full => {
                 self.full.insert(host);
-
                 self.has_other_faults = true;
             }
-            JobEvent::DiskFull { host, .. } => _ = self.full.remove(&host),
+            JobEvent::DiskHung { host } => {
+                self.full.insert(host);
+                self.hung.insert(host);
+                self.has_other_faults = true;
+            }
+            JobEvent::DiskFull { host, .. } => {
+                self.full.remove(&host);
+                self.hung.remove(&host);
+            }
             JobEvent::DiskReplaced { host, from_backup } => {
                 self.lose_store(host, now);
                 if from_backup || !self.is_retired(host, truth) {
