@@ -61,6 +61,7 @@ pub(super) struct Faults {
     /// The hosts whose nodes have begun to hand their jobs over, and still run.
     draining: BTreeSet<usize>,
     has_had_hand_over: bool,
+    pub(super) has_had_freeze: bool,
     removed: BTreeSet<usize>,
     /// When a node has last started while another host was removed.
     start_after_removal: Option<Duration>,
@@ -129,6 +130,7 @@ impl Faults {
             endings: Vec::new(),
             draining: BTreeSet::new(),
             has_had_hand_over: false,
+            has_had_freeze: false,
             removed: BTreeSet::new(),
             start_after_removal: None,
             starts: BTreeMap::new(),
@@ -208,7 +210,10 @@ impl Faults {
                     self.lose_store(host, now);
                 }
             }
-            TraceEvent::Frozen { .. } => self.has_other_faults = true,
+            TraceEvent::Frozen { .. } => {
+                self.has_had_freeze = true;
+                self.has_other_faults = true;
+            }
             TraceEvent::Flooding { flooding, .. } => {
                 self.has_other_faults = true;
                 self.floods = match flooding {

@@ -417,10 +417,12 @@ impl History {
         let has_waited = |ttl_ms| {
             self.is_retry_requested || took >= self.delay() + Duration::from_millis(ttl_ms)
         };
-        // An attempt that was offered on a half-open connection fails without a run.
-        let may_miss_deadline_unseen = self.may_be_resumed
+        // An attempt fails without a run if it was offered on a half-open connection, or just before
+        // the worker froze. The known runs may be those of a twin.
+        let may_miss_deadline_unseen = (self.may_be_resumed || faults.has_had_freeze)
             && self.plan.deadline_ms.is_some()
-            && end.attempt as usize >= self.plan.attempts.max(self.runs.len() + 1);
+            && end.attempt as usize >= self.plan.attempts
+            && (end.attempt as usize > self.runs.len() || self.may_have_twin(faults, truth));
         match end.state {
             _ if self.gone_since(faults, truth).is_some() => false,
             JobState::Waiting | JobState::Running => false,
