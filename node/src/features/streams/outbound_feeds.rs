@@ -153,12 +153,13 @@ impl<L: Lanes> OutboundFeeds<L> {
         queue.insert((stream, reader));
     }
 
-    /// Closes the feeds whose readers have vanished. A reader on a held node still waits, so a drain must too.
-    pub(super) fn expire(&mut self, now: Instant, is_held: impl Fn(&Run) -> bool) {
+    /// Closes the feeds whose readers have vanished. A reader whose node is held or has no link cannot
+    /// renew its feed. It still waits, so a drain must too.
+    pub(super) fn expire(&mut self, now: Instant, is_cut_off: impl Fn(&Run) -> bool) {
         let mut expired = Vec::new();
         for (stream, feeds) in &mut self.by_stream {
             for (reader @ (run, _), feed) in feeds {
-                if is_held(run) {
+                if is_cut_off(run) {
                     feed.renewed_at = now;
                 } else if feed.renewed_at + LEASE <= now {
                     expired.push((*stream, reader.clone()));

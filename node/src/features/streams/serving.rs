@@ -34,8 +34,9 @@ pub(crate) async fn serve(
 ) {
     let store = &streams.store;
     let has_changes = Arc::clone(&store.lock().has_changes);
-    let is_held = |(node, incarnation): &Run| {
-        broker.is_live_or_held(node, *incarnation) && broker.remote(node).is_none()
+    let is_cut_off = |(node, incarnation): &Run| {
+        let is_reachable = || broker.remote(node).is_some() && transport.peer(node).is_linked();
+        broker.is_live_or_held(node, *incarnation) && !is_reachable()
     };
     let mut feeds = OutboundFeeds::new();
     let [mut expiry, mut retry] = [EXPIRY_PACE, RETRY_PACE].map(interval);
@@ -60,7 +61,7 @@ pub(crate) async fn serve(
             }
             () = yield_now(), if feeds.has_due() => {}
             _ = retry.tick(), if feeds.has_blocked() => feeds.retry_blocked(),
-            _ = expiry.tick() => feeds.expire(Instant::now(), is_held),
+            _ = expiry.tick() => feeds.expire(Instant::now(), is_cut_off),
         }
         for feed in feeds.take_due() {
             feeds.take_turn(feed, &store.lock());
