@@ -418,7 +418,7 @@ impl History {
             self.is_retry_requested || took >= self.delay() + Duration::from_millis(ttl_ms)
         };
         // An attempt fails without a run if it was offered on a half-open connection, or just before
-        // the worker froze. The known runs may be those of a twin.
+        // the worker froze. If two jobs had the same key, the recorded runs may belong to the other job.
         let may_miss_deadline_unseen = (self.may_be_resumed || faults.has_had_freeze)
             && self.plan.deadline_ms.is_some()
             && end.attempt as usize >= self.plan.attempts
