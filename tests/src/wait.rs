@@ -7,18 +7,19 @@ use tokio::time::{Instant, sleep, timeout};
 /// machine with each other and with other load.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The time between checks of a condition. Frequent checks would take processor
-/// time from the nodes.
+/// The shortest time between checks of a condition.
 const POLL: Duration = Duration::from_millis(20);
 
-/// Waits until the condition holds.
+/// Waits until the condition holds. Checks become rarer during a long wait, because they take
+/// processor time from the nodes.
 ///
 /// # Panics
 /// When the condition does not hold by the [`DEADLINE`], or hangs. The panic names `what`.
 pub async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let start = Instant::now();
     let holds = async {
         while !condition().await {
-            sleep(POLL).await;
+            sleep((start.elapsed() / 4).clamp(POLL, 10 * POLL)).await;
         }
     };
     if timeout(DEADLINE, holds).await.is_err() {

@@ -231,13 +231,15 @@ pub(crate) fn own_ip() -> String {
     format!("127.{a}.{b}.{c}")
 }
 
-/// Waits until the condition is true.
+/// Waits until the condition is true. Checks become rarer during a long wait, because most of them
+/// start a process.
 #[track_caller]
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
+    const POLL: Duration = Duration::from_millis(20);
+    let start = Instant::now();
     while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        thread::sleep(Duration::from_millis(20));
+        assert!(start.elapsed() < DEADLINE, "not in time: {what}");
+        thread::sleep((start.elapsed() / 4).clamp(POLL, 10 * POLL));
     }
 }
 
