@@ -185,6 +185,7 @@ async def test_loss_between_nodes_is_reported_unless_the_history_makes_up_for_it
             assert {gap.topic for gap in gaps} == {"room.*", "plain", "dropped"}
 
 
+@pytest.mark.slow
 async def test_hundred_readers_miss_and_repeat_nothing_in_a_rolling_restart_and_a_partition(tmp_path):
     gaps = []
     confirmed = {}
