@@ -24,7 +24,7 @@ pub(super) fn not_connected(error: impl Into<anyhow::Error>) -> anyhow::Error {
         .chain()
         .filter_map(|cause| cause.downcast_ref::<io::Error>());
     match causes.any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused) {
-        true => error.context("no node is running there (start one with `tidings run`)"),
+        true => error.context("no node is running there (start one with `tidings start`)"),
         false => error,
     }
 }

@@ -15,7 +15,7 @@ fn command_without_a_node_says_how_to_start_one() {
         &["nodes", "--http", &nobody],
     ] {
         let said = complaint(tidings(arguments));
-        assert!(said.contains("`tidings run`"), "{said}");
+        assert!(said.contains("`tidings start`"), "{said}");
     }
 }
 
