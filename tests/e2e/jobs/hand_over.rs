@@ -17,6 +17,8 @@ use tidings_tests::{
     previous_binary, tidings, wait_until,
 };
 
+const LACKING: &str = "tidings_jobs_lacking_copies";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_survive_replacing_all_nodes_and_shrinking_to_one() -> Result<()> {
     let mut fleet = Fleet::of(3, Storage::Disk).await?;
@@ -90,7 +92,6 @@ async fn whole_cluster_stops_on_sigterm_and_keeps_its_jobs() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_lack_copies_only_on_a_node_that_has_had_a_peer() -> Result<()> {
-    const LACKING: &str = "tidings_jobs_lacking_copies";
     let mut fleet = Fleet::of(1, Storage::Memory).await?;
     fleet.submit_at_each(7).await?;
     ensure!(fleet.nodes[0].metric(LACKING).await == Some(0.0));
@@ -103,6 +104,29 @@ async fn jobs_lack_copies_only_on_a_node_that_has_had_a_peer() -> Result<()> {
     doctor
         .wait_for_output("second copy on a reachable node: 7")
         .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_job_stays_cancelled_although_its_two_nodes_crash_in_turn() -> Result<()> {
+    let mut fleet = Fleet::of(1, Storage::Disk).await?;
+    fleet.submit_at_each(1).await?;
+    let id = fleet.jobs.pop_first().context("no job")?;
+    fleet.start(2, binary()).await?;
+    fleet.nodes[1].until("tidings_job_copies", 1.0).await;
+    fleet.start(3, binary()).await?;
+
+    fleet.nodes.remove(1).program.kill()?;
+    fleet.nodes[0].until(LACKING, 1.0).await;
+    fleet.nodes[0].job("cancel", &id)?;
+    fleet.nodes.remove(0).program.kill()?;
+    fleet.start(2, binary()).await?;
+
+    wait_until("the second node shows the cancellation", async || {
+        let shown = fleet.nodes[1].job("show", &id);
+        shown.is_ok_and(|shown| shown.contains("cancelled"))
+    })
+    .await;
+    Ok(())
 }
 
 /// Nodes on loopback, oldest first.
@@ -238,6 +262,11 @@ impl Node {
             self.metric(metric).await == Some(value)
         })
         .await;
+    }
+
+    /// Runs a subcommand of `tidings job`, and returns its output.
+    fn job(&self, command: &str, id: &str) -> Result<String> {
+        Program::start(tidings(["job", command, id, "--server", &self.client]))?.finish()
     }
 
     fn drain(self) -> Result<()> {
