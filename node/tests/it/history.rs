@@ -156,7 +156,8 @@ async fn live_reader_misses_nothing_of_a_flood_that_far_exceeds_the_history() {
     };
     let reading = async {
         for number in 0..COUNT {
-            assert_eq!(next(&mut inbox).await.payload, number.to_string());
+            let message = next(&mut inbox).await;
+            assert_eq!(message.payload, number.to_string(), "{message:?}");
         }
     };
     tokio::join!(publishing, reading);
