@@ -143,24 +143,20 @@ async fn live_reader_misses_nothing_of_a_flood_that_far_exceeds_the_history() {
     let (session, mut inbox) = follow(second, "team.shop", Start::Now);
     expect(&mut inbox, &["Live"]).await;
     session.everywhere(Duration::from_secs(30)).await.unwrap();
-    let publishing = async {
-        for number in 0..COUNT {
-            if publisher
-                .broadcast(message("team.shop", number))
-                .unwrap()
-                .must_wait()
-            {
-                publisher.room().await;
-            }
-        }
-    };
-    let reading = async {
+    // The publisher may never yield, and the history waits only a minute for a reader.
+    let reading = tokio::spawn(async move {
         for number in 0..COUNT {
             let message = next(&mut inbox).await;
             assert_eq!(message.payload, number.to_string(), "{message:?}");
         }
-    };
-    tokio::join!(publishing, reading);
+    });
+    for number in 0..COUNT {
+        let receipt = publisher.broadcast(message("team.shop", number)).unwrap();
+        if receipt.must_wait() {
+            publisher.room().await;
+        }
+    }
+    reading.await.unwrap();
 }
 
 #[tokio::test]
