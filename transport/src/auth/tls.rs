@@ -58,6 +58,9 @@ pub(crate) fn configs(
     time: Arc<dyn TimeProvider>,
 ) -> Result<Tls, TlsError> {
     let mut provider = tidings_identity::crypto_provider();
+    // An acceptor of rustls chooses P-384 whenever both ends offer it, in whatever order, and ring
+    // computes it slowly. All releases offer X25519.
+    provider.kx_groups = vec![ring::kx_group::X25519];
     // AES-128 is faster than AES-256, and as strong as the key exchange.
     let suites = &mut provider.cipher_suites;
     suites.sort_by_key(|suite| *suite != ring::cipher_suite::TLS13_AES_128_GCM_SHA256);
@@ -283,3 +286,37 @@ impl ServerCertVerifier for ClusterVerifier {
 
 const ALPN: &[u8] = b"tidings/1";
 pub(crate) const TUNNEL_ALPN: &[u8] = b"tidings-tunnel/1";
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::time_provider::DefaultTimeProvider;
+    use rustls::{ClientConnection, NamedGroup, ServerConnection};
+    use tidings_identity::Authority;
+
+    use super::*;
+
+    #[test]
+    fn acceptor_agrees_to_x25519_without_a_retry() {
+        let validity = Validity::between(Duration::ZERO, Duration::from_secs(3_600)).unwrap();
+        let authority = Authority::create(&"prod".parse().unwrap(), validity).unwrap();
+        let node = authority.issue(&"n1".parse().unwrap(), validity).unwrap();
+        let ca = authority.certificate_pem();
+        let identity = Identity::from_pem(ca, &node.certificate_pem, &node.key_pem).unwrap();
+        let revocations = Revocations::new(&identity);
+        let tls = configs(&identity, &revocations, Arc::new(DefaultTimeProvider)).unwrap();
+
+        let name = "n1".try_into().unwrap();
+        let mut dialler = ClientConnection::new(tls.tunnel.client, name).unwrap();
+        let mut acceptor = ServerConnection::new(tls.tunnel.server).unwrap();
+        let mut hello = Vec::new();
+        dialler.write_tls(&mut hello).unwrap();
+        acceptor.read_tls(&mut &hello[..]).unwrap();
+        acceptor.process_new_packets().unwrap();
+
+        // After a request to retry, there would be no group yet.
+        let group = acceptor.negotiated_key_exchange_group();
+        assert_eq!(group.map(|group| group.name()), Some(NamedGroup::X25519));
+    }
+}
