@@ -12,7 +12,7 @@
 //! [what changes without them](guide#a-smaller-build).
 
 // The core has some parts that only jobs use. The full build finds the code that nothing uses.
-#![cfg_attr(not(feature = "jobs"), allow(unused))]
+#![cfg_attr(not(feature = "jobs"), allow(unused, unreachable_pub))]
 
 mod api;
 mod core;
