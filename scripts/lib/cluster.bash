@@ -22,7 +22,7 @@ readonly CLUSTER_PORT=7946 CLIENT_PORT=4222 HTTP_PORT=8222
 readonly MAC='02:74:69:64:00:%02x' # the hardware address of a node, by its number
 readonly NODES_MAX=200
 readonly AGREE_SECONDS=60 # how long `up` waits for equal views
-readonly FIRST_BUILD_SECONDS=900 # processor time to build the program and all its dependencies on a Xeon of 2 GHz
+readonly FIRST_BUILD_SECONDS=510 # processor time to build the program and all its dependencies on an EPYC
 readonly STOP_SECONDS=30 # how long a node may take to leave before it is killed
 
 die() {
