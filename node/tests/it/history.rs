@@ -133,6 +133,7 @@ async fn reader_is_told_of_messages_beyond_the_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "the task ends with the test")]
 async fn live_reader_misses_nothing_of_a_flood_that_far_exceeds_the_history() {
     const COUNT: usize = 100_000;
     let cluster = cluster(2).await;
