@@ -3,10 +3,11 @@ use std::time::Duration;
 
 use async_nats::ConnectOptions;
 use futures::StreamExt;
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, HandshakeKind, RootCertStore, ServerConfig};
 use tidings::config::Time;
 use tidings_sidecar::{GatewayConfig, TlsConfig, gateway};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -77,6 +78,33 @@ async fn both_versions_of_tls_are_spoken() {
             .with_root_certificates(roots)
             .with_no_client_auth();
         upgraded(&gate, config).await.unwrap().expect_served().await;
+    }
+}
+
+#[tokio::test]
+async fn client_gets_its_preferred_key_exchange_without_a_retry() {
+    let authority = Authority::new();
+    let gate = gate(authority.tls()).await;
+    for groups in [
+        &[X25519, SECP256R1, SECP384R1][..],
+        &[SECP256R1, SECP384R1],
+        &[SECP384R1, X25519],
+        &[SECP384R1],
+    ] {
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.certificate()).unwrap();
+        let mut provider = crate::tls_provider();
+        provider.kx_groups = groups.to_vec();
+        let config = ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let stream = upgraded(&gate, config).await.unwrap().into_inner();
+        let (_, session) = stream.get_ref();
+        let group = session.negotiated_key_exchange_group().unwrap();
+        assert_eq!(group.name(), groups[0].name());
+        assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full));
     }
 }
 

@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::server::{
+    Acceptor, ClientHello, NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier,
+};
+use rustls::{NamedGroup, RootCertStore, ServerConfig};
 use tidings::config::{Net, SystemNet};
 use tidings::identity::Validity;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::either::Either;
 use tracing::info;
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
@@ -38,9 +41,25 @@ pub(crate) struct Tls {
 /// The content of the files, for new handshakes.
 #[derive(Debug)]
 struct Loaded {
-    server: Arc<ServerConfig>,
+    with_p384: Arc<ServerConfig>,
+    without_p384: Arc<ServerConfig>,
     /// `None` if the certificate's dates cannot be read.
     validity: Option<Validity>,
+}
+
+impl Loaded {
+    /// Returns the configuration that gives a client the key exchange it prefers.
+    ///
+    /// rustls chooses P-384 whenever both ends offer it. Most clients offer it last, so they would need
+    /// another round trip, and the node would need milliseconds of CPU time for each of them.
+    fn config_for(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let ours = &self.with_p384.crypto_provider().kx_groups;
+        let mut offered = hello.named_groups().into_iter().flatten();
+        match offered.find(|name| ours.iter().any(|group| group.name() == **name)) {
+            Some(NamedGroup::secp384r1) => Arc::clone(&self.with_p384),
+            _ => Arc::clone(&self.without_p384),
+        }
+    }
 }
 
 /// Why the gateway cannot serve TLS to clients. Open connections are not affected, and a gateway
@@ -152,9 +171,12 @@ impl Tls {
                 return None;
             }
         }
-        let server = Arc::clone(&self.loaded.load().server);
         // Boxed, because a handshake is large and rarely under way.
-        let handshake = Box::pin(TlsAcceptor::from(server).accept(stream));
+        let handshake = Box::pin(async {
+            let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+            let config = self.loaded.load().config_for(&start.client_hello());
+            start.into_stream(config).await
+        });
         let handshake = timeout_at(deadline, handshake).await;
         match handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(stream) => Some(Either::Right(Box::new(stream))),
@@ -197,7 +219,7 @@ fn read(config: &TlsConfig) -> Result<Option<Loaded>, TlsError> {
         path: key.clone(),
         source,
     })?;
-    let provider = Arc::new(crate::tls::provider());
+    let mut provider = crate::tls::provider();
     let verifier = match &config.ca {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(ca) => {
@@ -206,7 +228,7 @@ fn read(config: &TlsConfig) -> Result<Option<Loaded>, TlsError> {
                 roots.add(authority).map_err(TlsError::Authority)?;
             }
             let verifier =
-                WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+                WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone().into());
             let verifier = if config.verify {
                 verifier
             } else {
@@ -215,16 +237,24 @@ fn read(config: &TlsConfig) -> Result<Option<Loaded>, TlsError> {
             verifier.build().map_err(TlsError::Authorities)?
         }
     };
-    let mut server = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(TlsError::Certificate)?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .map_err(TlsError::Certificate)?;
-    server.send_tls13_tickets = 0;
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    let server = Arc::new(server);
-    Ok(Some(Loaded { server, validity }))
+    let server_with = |provider: CryptoProvider| {
+        let mut server = ServerConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_single_cert(chain.clone(), key.clone_key())?;
+        server.send_tls13_tickets = 0;
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        Ok(Arc::new(server))
+    };
+    let with_p384 = server_with(provider.clone()).map_err(TlsError::Certificate)?;
+    let groups = &mut provider.kx_groups;
+    groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    let without_p384 = server_with(provider).map_err(TlsError::Certificate)?;
+    Ok(Some(Loaded {
+        with_p384,
+        without_p384,
+        validity,
+    }))
 }
 
 fn validity_of(certificate: &CertificateDer<'_>) -> Option<Validity> {
