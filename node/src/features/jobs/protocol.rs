@@ -173,6 +173,8 @@ pub(crate) enum Replication {
     HeadsOfAbsent(NodeId, Vec<(LineId, Head)>),
     /// The sender has a channel to this incarnation, which the receiver may not have met.
     HasPeer(NodeId, Incarnation),
+    /// Answers `Absent`: the sender has just opened its store, and may have forgotten the heads of that node.
+    HasNotMet(NodeId),
 }
 
 /// The jobs with one key that a store knows of.

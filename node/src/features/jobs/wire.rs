@@ -22,7 +22,8 @@ pub(super) fn encode(mut message: JobMessage, version: u16, bytes: &mut BytesMut
         return;
     }
     match message {
-        JobMessage::Report(Report::Resumed(..) | Report::ResumedAndEnded(..)) => {}
+        JobMessage::Report(Report::Resumed(..) | Report::ResumedAndEnded(..))
+        | JobMessage::Replication(Replication::HasNotMet(_)) => {}
         JobMessage::Order(Order::Moved(id, ..)) => encode_into(
             &JobMessage::Order(Order::Stop(id, StopReason::Superseded)),
             bytes,

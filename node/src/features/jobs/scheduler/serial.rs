@@ -8,7 +8,8 @@
 //! it, and the jobs of a crashed owner keep their places until another holder takes over.
 //!
 //! Two nodes that miss each other can both reach a majority, for example while a partition heals. So a round
-//! also brings the heads that peers have of absent nodes.
+//! also brings the heads that peers have of absent nodes. Heads are only in memory, so a store that has just
+//! opened or is failing cannot bring them. Turns then wait unless at least half of all nodes can.
 
 mod line;
 mod newcomers;
@@ -222,8 +223,13 @@ impl Serial {
                 }
             }
             Replication::Absent(other) => {
+                if round_trips::may_have_forgotten(ledger, other) {
+                    let answer = Replication::HasNotMet(other.clone());
+                    ledger.effects.before_commit.send(node, answer);
+                }
                 self.pass_on_heads(&mut ledger.effects.before_commit, other, node)
             }
+            Replication::HasNotMet(other) => self.round_trips.set_unmet(node, other),
             Replication::HeadsOfAbsent(other, heads)
                 if ledger.peers.is_awaited(other, ledger.moment.now)
                     || self.newcomers.has(other) =>
@@ -238,6 +244,7 @@ impl Serial {
                 }
             }
             Replication::HasPeer(other, incarnation) => {
+                self.round_trips.set_met(node, other);
                 let is_new = self.newcomers.add(ledger, other, *incarnation);
                 if is_new {
                     self.end_turns();
@@ -328,7 +335,7 @@ impl Serial {
                 .extend(lines.filter_map(|(id, line)| line.ignore_copies_of(&node).then_some(*id)));
         }
         let expected = self.holders_at_start.iter().chain(self.newcomers.names());
-        let confirmed = if round_trips::may_be_cut_off(ledger, expected) {
+        let confirmed = if self.round_trips.may_be_cut_off(ledger, expected) {
             0
         } else {
             self.round_trips.confirmed()

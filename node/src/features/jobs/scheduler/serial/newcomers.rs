@@ -67,4 +67,4 @@ impl Newcomers {
 }
 
 /// Only a faulty peer names more.
-const COUNT_MAX: usize = 4_096;
+pub(super) const COUNT_MAX: usize = 4_096;

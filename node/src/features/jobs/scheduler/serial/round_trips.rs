@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
-use super::newcomers::Newcomers;
+use super::newcomers::{COUNT_MAX, Newcomers};
 use crate::features::jobs::protocol::Replication;
 use crate::features::jobs::scheduler::ledger::Ledger;
 
@@ -33,6 +33,8 @@ struct Peer {
     /// Its last question, until that is answered.
     question: Option<u64>,
     has_asked: bool,
+    /// The absent nodes whose heads it may have forgotten.
+    unmet: BTreeSet<NodeId>,
 }
 
 impl RoundTrips {
@@ -56,6 +58,45 @@ impl RoundTrips {
     pub(crate) fn confirmed(&self) -> u64 {
         let awaited = self.peers.values().filter(|peer| !peer.is_hung);
         awaited.map(|peer| peer.confirmed).min().unwrap_or(u64::MAX)
+    }
+
+    /// Whether this node may be on the smaller side of an outage that has not lasted for the hold yet, or may
+    /// not know what the other side runs. That side goes on with its jobs, so this side must wait.
+    pub(super) fn may_be_cut_off<'a>(
+        &self,
+        ledger: &'a Ledger<'_>,
+        expected: impl IntoIterator<Item = &'a NodeId>,
+    ) -> bool {
+        let moment = &ledger.moment;
+        let absent = absent_peers(ledger, expected);
+        let present = ledger.peers.connected().count() + 1;
+        !ledger.knows_peers()
+            || moment.yielding.is_smaller_side(present, absent.iter())
+            // A majority has confirmed each running job, and any half of the nodes includes one of them.
+            || !absent.is_empty() && 2 * self.count_witnesses(ledger, &absent) < present + absent.len()
+            || (moment.awaits_links || moment.is_in_minority)
+                && ledger.peers.is_within_first_hold(moment.now)
+    }
+
+    /// Counts the stores, including this one, that answer rounds and have all heads that the absent nodes sent them.
+    fn count_witnesses(&self, ledger: &Ledger<'_>, absent: &BTreeSet<NodeId>) -> usize {
+        let is_witness = |peer: &&Peer| !peer.is_hung && peer.unmet.is_disjoint(absent);
+        let remembers = !absent.iter().any(|node| may_have_forgotten(ledger, node));
+        self.peers.values().filter(is_witness).count() + usize::from(remembers)
+    }
+
+    pub(super) fn set_unmet(&mut self, node: &NodeId, other: &NodeId) {
+        if let Some(peer) = self.peers.get_mut(node)
+            && peer.unmet.len() < COUNT_MAX
+        {
+            peer.unmet.insert(other.clone());
+        }
+    }
+
+    pub(super) fn set_met(&mut self, node: &NodeId, other: &NodeId) {
+        if let Some(peer) = self.peers.get_mut(node) {
+            peer.unmet.remove(other);
+        }
     }
 
     /// Returns the peers that have now owed an answer for a whole hold, for example because their disks hang.
@@ -165,23 +206,9 @@ impl RoundTrips {
     }
 }
 
-/// Whether this node may be on the smaller side of an outage that has not lasted for the hold yet. The
-/// other side goes on with its turns, so this side must wait.
-pub(super) fn may_be_cut_off<'a>(
-    ledger: &'a Ledger<'_>,
-    expected: impl IntoIterator<Item = &'a NodeId>,
-) -> bool {
-    let now = ledger.moment.now;
-    let peers = &ledger.peers;
-    let absent = absent_peers(ledger, expected);
-    let present = peers.connected().count() + 1;
-    !ledger.knows_peers()
-        || ledger
-            .moment
-            .yielding
-            .is_smaller_side(present, absent.iter())
-        || (ledger.moment.awaits_links || ledger.moment.is_in_minority)
-            && peers.is_within_first_hold(now)
+/// Whether this store may have had the heads of an absent node before it was opened, and has not got them again.
+pub(super) fn may_have_forgotten(ledger: &Ledger<'_>, node: &NodeId) -> bool {
+    ledger.peers.is_within_first_hold(ledger.moment.now) && ledger.peers.incarnation(node).is_none()
 }
 
 /// Returns the nodes that are awaited, among the former peers and these others.
