@@ -148,30 +148,42 @@ fn two_majorities_that_share_a_node_do_not_overlap() {
 }
 
 #[test]
-fn job_of_a_node_that_has_left_and_returned_out_of_reach_holds_its_key() {
+fn restarted_node_with_too_few_witnesses_waits_only_for_the_hold() {
     let mut cluster = with_workers(3);
     cluster.restart(2);
-    see_leave(&mut cluster, 0, 2);
     cluster.link(1..3);
+    cluster.add_worker(2, 1);
+    let id = cluster.receipt(2, single_turn(), None).id;
+    assert_eq!(offered(&cluster), []);
+    cluster.pass(2 * HOLD);
+    assert_eq!(offered(&cluster), [id]);
+}
+
+#[test]
+fn job_of_a_node_that_has_left_and_returned_out_of_reach_holds_its_key() {
+    let mut cluster = with_workers(4);
+    cluster.restart(2);
+    see_leave(&mut cluster, 0, 2);
+    cluster.link(1..4);
     cluster.add_worker(2, 1);
     let [first, second] = [2, 0].map(|node| cluster.receipt(node, single_turn(), None).id);
     assert_eq!(offered(&cluster), [first]);
-    cluster.link(0..3);
+    cluster.link(0..4);
     cluster.answer(2, done());
     assert_eq!(offered(&cluster), [second]);
 }
 
 #[test]
 fn job_of_a_node_that_joins_late_and_out_of_reach_holds_its_key_for_the_hold() {
-    let mut cluster = Cluster::unlinked(3);
-    cluster.link(0..2);
+    let mut cluster = Cluster::unlinked(4);
+    cluster.link([0, 1, 3]);
     cluster.add_worker(0, 1);
     cluster.submit(single_turn());
     cluster.answer(0, done());
     cluster.pass(2 * HOLD);
 
     cluster.restart(2);
-    cluster.link(1..3);
+    cluster.link(1..4);
     cluster.add_worker(2, 1);
     let [first, second] = [2, 0].map(|node| cluster.receipt(node, single_turn(), None).id);
     assert_eq!(offered(&cluster), [first]);
