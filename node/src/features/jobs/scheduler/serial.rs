@@ -9,7 +9,7 @@
 //!
 //! Two nodes that miss each other can both reach a majority, for example while a partition heals. So a round
 //! also brings the heads that peers have of absent nodes. Heads are only in memory, so a store that has just
-//! opened or is failing cannot bring them. Turns then wait unless at least half of all nodes can.
+//! opened or is failing cannot bring them. Turns wait while fewer than half of all nodes have those heads.
 
 mod line;
 mod newcomers;

@@ -33,7 +33,7 @@ struct Peer {
     /// Its last question, until that is answered.
     question: Option<u64>,
     has_asked: bool,
-    /// The absent nodes whose heads it may have forgotten.
+    /// The absent nodes whose heads this peer may have forgotten.
     unmet: BTreeSet<NodeId>,
 }
 
@@ -72,7 +72,7 @@ impl RoundTrips {
         let present = ledger.peers.connected().count() + 1;
         !ledger.knows_peers()
             || moment.yielding.is_smaller_side(present, absent.iter())
-            // A majority has confirmed each running job, and any half of the nodes includes one of them.
+            // A majority knows of each running job, so any half of the nodes includes a node that knows.
             || !absent.is_empty() && 2 * self.count_witnesses(ledger, &absent) < present + absent.len()
             || (moment.awaits_links || moment.is_in_minority)
                 && ledger.peers.is_within_first_hold(moment.now)
