@@ -105,7 +105,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: tidings
-          image: registry.example/tidings:0.6.0
+          image: registry.example/tidings:0.7.0
           command: [tidings]
           args: [run]
           env:
