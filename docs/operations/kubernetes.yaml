@@ -21,7 +21,8 @@ data:
     data_dir = "/var/lib/tidings/data"
     client = "0.0.0.0:4222"
     http = "0.0.0.0:8222"
-    # Add [[identities]] here. Without them, anyone who can reach a pod has full access.
+    # No other pod may connect until you add [[identities]] here, or give your pods' network full access:
+    # admit = ["10.0.0.0/8"]
 ---
 # Lets the nodes find each other.
 apiVersion: v1

@@ -213,7 +213,8 @@ start_node() {
         ((${seed#n} > size)) || seeds+=(--seed "$(ip_of "$seed"):$CLUSTER_PORT")
     done
     [[ -z $config ]] || extra=(--config "$config")
-    env -u TIDINGS_BIN -u TIDINGS_PREVIOUS_BIN -u HTTPS_PROXY -u https_proxy -u NO_PROXY -u no_proxy "${environment[@]}" \
+    env -u TIDINGS_BIN -u TIDINGS_PREVIOUS_BIN -u HTTPS_PROXY -u https_proxy -u NO_PROXY -u no_proxy \
+        TIDINGS_ADMIT="$net.0/24" "${environment[@]}" \
         setsid nsenter --net="/run/netns/$(ns "$node")" \
         "$bin" run "${extra[@]}" --name "$node" --cluster "$name" "${seeds[@]}" \
         --listen "$(ip_of "$node"):$CLUSTER_PORT" \

@@ -32,9 +32,7 @@ anonymous = true
 work = [">"]
 
 [roles.guests]
-publish = []
-work = []
-operate = false
+subscribe = [">"]
 view = "everything"
 
 [[rates]]

@@ -3,6 +3,7 @@
 
 has_tool() {
     case $1 in
+        ca-certificates) [[ -d /usr/share/ca-certificates/mozilla ]] ;;
         libnats) [[ -e /usr/include/nats/nats.h ]] ;;
         venv) python3 -c 'import ensurepip, venv' 2>/dev/null ;;
         *) command -v "$1" >/dev/null ;;

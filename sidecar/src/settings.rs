@@ -73,6 +73,10 @@ pub(crate) struct SettingsArgs {
     /// stands for this machine only [default: 127.0.0.1:8222]
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
+    /// Clients that a node without identities admits besides its own user and root: user:NAME, group:NAME, an IP
+    /// address, a network or `everybody`; may be repeated
+    #[arg(long, value_name = "WHO")]
+    admit: Vec<String>,
     /// Refuse HTTP requests for public host names that `http_hosts` does not list, also from programs
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -29,6 +29,7 @@ const IDENTITIES: &str = r#"
     publish = { allow = ["work.>"] }
     subscribe = { allow = ["work.>"] }
     [roles.all]
+    work = '>'
 "#;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -170,7 +170,7 @@ def exchange_mail(home: Path, nodes: list[Json]) -> None:
 
 
 def use_shared_server(home: Path, nodes: list[Json]) -> None:
-    share = ["tidings", "mcp", "share", "puppet", "--allow-unverified", "--server", nodes[0]["client"]]
+    share = ["tidings", "mcp", "share", "puppet", "--server", nodes[0]["client"]]
     model = MockModel("mcp__tidings__echo")
     with claude_code(home, model, ["mcp", "use", "puppet", "--server", nodes[1]["client"]]) as host:
         host.read(lambda message: message["type"] == "result")

@@ -22,7 +22,9 @@ const IDENTITIES = `
   scope = "factory"
   subscribe = { allow = ["work.>"] }
   [roles.watchers]
+  work = [">"]
   view = "everything"
+  operate = true
 `;
 
 /** Publishes ten times a second while `action` runs. */

@@ -77,7 +77,6 @@ class Machine:
             "share",
             name,
             self.server,
-            "--allow-unverified",
             *flags,
             "--",
             *server,
@@ -154,7 +153,7 @@ def servers() -> None:
         compare(name, server, laptop.use(name))
         compare(name, server, laptop.url(name))
 
-    gpu.share("confined", files, "--no-roots")
+    gpu.share("confined", files)
     host = Host(laptop.use("confined"), roots={})
     for _ in range(3):
         assert files[1] in host.call("list_allowed_directories").result()[0]

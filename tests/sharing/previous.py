@@ -8,7 +8,7 @@ from harness import PUPPET, TIDINGS, World, call, error_of, identity, main, role
 from mcp.client import Client
 
 PREVIOUS = os.environ["TIDINGS_PREVIOUS_BIN"]
-CONFIG = "[roles.all]\n" + identity("gpu", "all") + identity("ada", "readers") + role("readers", "wait")
+CONFIG = "[roles.all]\nwork = '>'\n" + identity("gpu", "all") + identity("ada", "readers") + role("readers", "wait")
 
 
 async def previous_caller_gets_only_its_tools_and_its_call_outlasts_sigterm(world: World) -> None:

@@ -11,7 +11,7 @@ from mcp.client import Client
 from mcp.types import ListRootsResult, ToolListChangedNotification
 
 DESK = [sys.executable, str(HERE / "desk.py")]
-PEOPLE = "[roles.all]\n" + identity("gpu", "all") + identity("ada", "readers")
+PEOPLE = "[roles.all]\nwork = '>'\n" + identity("gpu", "all") + identity("ada", "readers")
 ADA = {"identity": "ada", "role": "readers", "node": "node"}
 DENIED = "not among the allowed tools"
 
@@ -36,7 +36,7 @@ async def tool_needs_the_permission_of_both_share_and_role(world: World) -> None
 
 
 async def changed_role_applies_within_a_session(world: World) -> None:
-    node = await world.node(PEOPLE + "[roles.readers]")
+    node = await world.node(PEOPLE + "[roles.readers]\nwork = '>'")
     await node.share("--shared", server=DESK, token="gpu")
     changed = asyncio.Event()
 
@@ -52,7 +52,7 @@ async def changed_role_applies_within_a_session(world: World) -> None:
         for host in (modern, legacy):
             assert json.loads((await call(host, "caller"))[0]) == [ADA, [None] * 3]
         rules = "allow = ['$TIDINGS.>', 'mcp-share.*.tool.>'], deny = ['mcp-share.files.tool.caller']"
-        node.config.write_text(f"{PEOPLE}[roles.readers]\npublish = {{ {rules} }}")
+        node.config.write_text(f"{PEOPLE}[roles.readers]\nsubscribe = '>'\npublish = {{ {rules} }}")
         changed.clear()
         node.program.process.send_signal(signal.SIGHUP)
         await changed.wait()
@@ -63,9 +63,8 @@ async def changed_role_applies_within_a_session(world: World) -> None:
 
 
 async def server_learns_the_verified_caller_and_roots_are_logged(world: World) -> None:
-    node = await world.node(PEOPLE + "[roles.readers]")
-    sharer = await node.share(server=DESK, token="gpu")
-    await sharer.says("pass --no-roots")
+    node = await world.node(PEOPLE + "[roles.readers]\nwork = '>'")
+    sharer = await node.share("--roots", server=DESK, token="gpu")
 
     async def list_roots(_: object) -> ListRootsResult:
         return ListRootsResult.model_validate({"roots": [{"uri": "file:///projects"}]})
@@ -81,7 +80,7 @@ async def server_learns_the_verified_caller_and_roots_are_logged(world: World) -
 async def ambiguous_json_reaches_the_server_with_one_meaning(world: World) -> None:
     """Writes the lines itself, because no official client would."""
     node = await world.node(PEOPLE + role("readers", "line"))
-    sharer = await node.share("--no-roots", token="gpu")
+    sharer = await node.share(token="gpu")
     assert "roots" not in sharer.log.read_text()
     caller = (await world.start(TIDINGS, *node.command("use", "ada"))).process
 

@@ -19,7 +19,7 @@ NOTES = [sys.executable, str(HERE / "notes.py")]
 STATELESS = "2026-07-28"
 INITIALIZE = {"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": {"protocolVersion": "2025-11-25"}}
 PING = {"jsonrpc": "2.0", "id": 2, "method": "ping"}
-GPU = "[roles.all]\n" + identity("gpu", "all")
+GPU = "[roles.all]\nwork = '>'\n" + identity("gpu", "all")
 
 
 def url(node: Node) -> str:
@@ -63,7 +63,7 @@ async def hosts_with_equal_ids_get_their_own_results_progress_and_changes(world:
 
 
 async def host_has_its_own_identity_rights_and_session(world: World) -> None:
-    others = identity("eve", "mute") + "[roles.mute]\npublish = []\n" + role("readers", "line")
+    others = identity("eve", "mute") + "[roles.mute]\nsubscribe = '>'\nview = 'scope'\n" + role("readers", "line")
     node = await world.node(GPU + others + identity("ada", "readers"))
     await node.share("--shared", server=[*PUPPET, "echo line"], token="gpu")
     for mode in ("legacy", STATELESS):
@@ -121,7 +121,7 @@ async def host_that_has_vanished_gives_way_and_is_told_when_it_returns(world: Wo
 
 
 async def identity_at_its_limit_loses_its_oldest_idle_session(world: World) -> None:
-    node = await world.node(GPU + identity("ada", "few") + "[roles.few]\nsessions_max = 8\n")
+    node = await world.node(GPU + identity("ada", "few") + "[roles.few]\nwork = '>'\nsessions_max = 8\n")
     await node.share("--shared", token="gpu")
     async with http("ada") as ada, http("gpu") as gpu:
         sessions = [(client, session_of(await client.post(url(node), json=INITIALIZE))) for client in [gpu, *[ada] * 9]]

@@ -34,7 +34,7 @@ impl ExtraNode {
             .arg(binary())
             .args(["run", "--name", name, "--cluster", cluster.name()])
             .args(["--listen", &at(7950), "--client", &at(4250)])
-            .args(["--http", &at(8250)])
+            .args(["--http", &at(8250), "--admit", "everybody"])
             .arg("--tls-dir")
             .arg(tls);
         for &seed in seeds {

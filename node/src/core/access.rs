@@ -7,6 +7,7 @@
 pub(crate) mod compiled_permissions;
 pub(crate) mod grant;
 pub(crate) mod handle;
+mod inboxes;
 pub(crate) mod permissions;
 mod reply_permits;
 pub(crate) mod rights;

@@ -93,7 +93,7 @@ impl Subscriber {
     pub(crate) fn may_receive(&self, topic: &Topic) -> bool {
         let queue = self.queue.as_ref().map(QueueGroup::as_str);
         let grant = self.grant.as_ref();
-        grant.is_none_or(|grant| grant.receives(topic, queue))
+        grant.is_none_or(|grant| grant.receives(topic, queue, self.is_private))
     }
 }
 

@@ -204,7 +204,7 @@ impl SessionState {
             let change = RouteChange::RemoveLocal(**member, subscription.queue.clone());
             (&subscription.pattern, change)
         });
-        self.routes.change_all(changes);
+        self.change_routes(changes.collect());
     }
 
     /// Hands over any number of messages, and lets other tasks run in between.

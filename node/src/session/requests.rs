@@ -304,10 +304,7 @@ impl Session {
         let node = &*state.node;
         let number = state.reply_inboxes.fetch_add(1, Relaxed);
         let client = state.inbox.get_or_init(|| node.next_member());
-        let prefix = state
-            .access
-            .user()
-            .map_or(PREFIX, |user| user.inbox_prefix());
+        let prefix = state.access.inbox_prefix().unwrap_or(PREFIX);
         let topic = format!("{prefix}{client}.{number}");
         let topic = Topic::parse(&topic).expect("ids and numbers are tokens");
         let mailbox = Arc::new(Mailbox::new(MailboxConfig::default(), &node.budget));

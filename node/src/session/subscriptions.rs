@@ -317,7 +317,7 @@ impl SessionState {
                 );
                 (pattern, RouteChange::AddLocal(subscriber))
             });
-            self.routes.change_all(changes.collect::<Vec<_>>());
+            self.change_routes(changes.collect());
         }
         let (private, shown): (Vec<_>, Vec<_>) = admitted
             .into_iter()
@@ -459,6 +459,16 @@ impl SessionState {
         }
     }
 
+    /// Adds or removes routes of subscriptions. A reply inbox has a second route, below the identity's prefix.
+    pub(super) fn change_routes(&self, changes: Vec<(&Pattern, RouteChange)>) {
+        for (pattern, change) in &changes {
+            if let Some(private) = self.access.private_inboxes(pattern) {
+                self.routes.change(&private, change.clone());
+            }
+        }
+        self.routes.change_all(changes);
+    }
+
     pub(super) fn unsubscribe(&self, member: MemberId) -> Result<(), UnsubscribeError> {
         let subscribed = self.take(member).ok_or(UnsubscribeError { member })?;
         self.end_memberships(&[(subscribed, member)]);
@@ -491,7 +501,7 @@ impl SessionState {
                 let change = RouteChange::RemoveLocal(*member, subscription.queue.clone());
                 (&subscription.pattern, change)
             });
-            self.routes.change_all(changes);
+            self.change_routes(changes.collect());
         }
         if let Some(followers) = self.followers.get() {
             ended.iter().for_each(|(_, member)| followers.end(*member));

@@ -41,7 +41,7 @@ pub use mcp_agent::{
     AttachEvent, AttachRequest, AttachedWork, HistoryPlaces, McpAgentName, McpAgentNameError,
     SessionAttachEvent, SessionAttachRequest,
 };
-pub use nodes::{LinkAnswer, ListedNode, MissingLinkAnswer, NodeAnswer, Owner, ReadyAnswer};
+pub use nodes::{LinkAnswer, ListedNode, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
 pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 pub use revocations::RevocationAnswer;

@@ -5,11 +5,15 @@
 //! Password checks are slow on purpose, so only a few run at a time, in threads
 //! of the blocking pool. After each failure the next attempt waits longer.
 
+mod admit;
 mod backoff;
 mod config;
+mod grants;
 mod index;
+mod issuers;
 mod merge;
 mod nkey;
+mod policy_text;
 mod secret;
 mod short_rules;
 mod submitter;
@@ -17,7 +21,6 @@ mod tokens;
 mod tool_lists;
 mod warnings;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::available_parallelism;
@@ -34,8 +37,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
+pub(crate) use admit::ClientOrigin;
+pub use admit::{Admit, AdmitError};
 use backoff::{FailureBackoff, FailureSource};
 pub use config::{IdentitiesConfig, IdentityConfig, Policy, RoleConfig};
+use grants::Holder;
 pub(crate) use index::ClientCredentials;
 pub use index::{IdentitiesError, IdentityProblem};
 use index::{Identity, IdentityIndex};
@@ -53,7 +59,8 @@ use tokens::rules::TokenRules;
 
 /// The identities that may connect to a node. Clones share them.
 ///
-/// Without identities, which is the default, everybody may do everything.
+/// Without identities, which is the default, the node's own user, root and the clients that are
+/// [admitted](Self::admit_also) may do everything, and nobody else may connect.
 ///
 /// At most four passwords and slow tokens are checked at a time, and fewer on machines with less than
 /// eight cores. Further clients wait, and are refused when their time is up:
@@ -83,6 +90,7 @@ struct Shared {
 struct Sources {
     settings: IdentitiesConfig,
     settings_keys: TokenKeys,
+    admit: Vec<Admit>,
     policy: Option<Policy>,
     policy_keys: TokenKeys,
     /// The version of the last policy that the node has applied, or has failed to apply.
@@ -97,10 +105,15 @@ impl Sources {
         let (keys, roles) = match &self.policy {
             Some(policy) => (
                 merge::token_keys(policy, &self.policy_keys, &self.settings_keys),
-                merge::user_roles(policy, &self.settings),
+                merge::with_local_roles(policy, &self.settings, Holder::User).roles,
             ),
             None if self.needs_policy => return TokenRules::default(),
-            None => (self.settings_keys.clone(), self.settings.roles.clone()),
+            None => {
+                let roles = self.settings.roles.iter();
+                let roles =
+                    roles.map(|(name, role)| (name.clone(), role.spelled_out(Holder::User)));
+                (self.settings_keys.clone(), roles.collect())
+            }
         };
         TokenRules {
             keys,
@@ -126,8 +139,11 @@ pub(crate) struct AuthenticatedClient {
 }
 
 /// The client could not be authenticated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotAuthenticated {
+    /// The node has no identities. The text says who is refused, and how to admit them.
+    #[error("{0}")]
+    NotAdmitted(String),
     /// The client does not learn which part is wrong.
     #[error("the credentials match no identity")]
     Credentials,
@@ -179,6 +195,13 @@ impl Identities {
             sources.settings = config.clone();
             sources.settings_keys = keys;
         })
+    }
+
+    /// Names the clients that may connect while there are no identities, besides the node's own user and root.
+    /// If an entry is removed, the sessions of all such clients end, so that each is checked again.
+    pub fn admit_also(&self, admit: &[Admit]) {
+        // Only identities can be invalid, and they stay the same.
+        let _ = self.change(|sources| sources.admit = admit.to_vec());
     }
 
     /// Records the scope of roles that name none. Their sessions then continue if the role begins to
@@ -233,13 +256,23 @@ impl Identities {
             .is_none_or(|policy| submitter.is_allowed_by_policy(policy))
     }
 
+    /// Whether the policy in force was signed when omitted keys still granted rights.
+    pub(crate) fn has_outdated_policy(&self) -> bool {
+        let sources = self.shared.sources.lock();
+        sources
+            .policy
+            .as_ref()
+            .is_some_and(Policy::has_former_defaults)
+    }
+
     /// Returns the warnings about the roles in force.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let sources = self.shared.sources.lock();
         let keys = TokenKeys([&sources.policy_keys.0[..], &sources.settings_keys.0].concat());
         match &sources.policy {
             Some(policy) => {
-                let mut merged = merge::with_local_roles(policy, &sources.settings);
+                let mut merged =
+                    merge::with_local_roles(policy, &sources.settings, Holder::Identity);
                 merged
                     .identities
                     .extend_from_slice(&sources.settings.identities);
@@ -277,16 +310,16 @@ impl Identities {
         let configs = of_policy.chain([&sources.settings]);
         let rates = configs.flat_map(IdentitiesConfig::rate_rules);
         shared.rates.send_replace(rates.collect());
+        index.admit.clone_from(&sources.admit);
+        index.keep_open_access(&before);
         *present = sources;
-        if index.open_access.is_none() || before.open_access.is_none() {
-            let index = Arc::new(index);
-            shared.index.store(Arc::clone(&index));
-            index.update_sessions(&before);
-        }
+        let index = Arc::new(index);
+        shared.index.store(Arc::clone(&index));
+        index.update_sessions(&before);
         Ok(())
     }
 
-    /// Returns true if there are no identities, so that everybody may do everything.
+    /// Returns true if there are no identities, so that admitted clients may do everything.
     pub fn is_open(&self) -> bool {
         self.shared.index.load().open_access.is_some()
     }
@@ -346,17 +379,17 @@ impl Identities {
     pub(crate) async fn admit(
         &self,
         credentials: ClientCredentials<'_>,
-        from: IpAddr,
+        origin: ClientOrigin,
         kind: LoginKind,
         now: Duration,
     ) -> Result<AuthenticatedClient, NotAuthenticated> {
         let token = match credentials {
             ClientCredentials::Token(token) if self.is_signed(token) => token,
-            _ => return self.authenticate(credentials, from).await,
+            _ => return self.authenticate(credentials, origin).await,
         };
         let token = self.log_in(token, kind, now).await.inspect_err(|error| {
             self.shared.failures.fetch_add(1, Relaxed);
-            info!(%from, %error, "refused a signed token");
+            info!(from = %origin.ip, %error, "refused a signed token");
         })?;
         Ok(AuthenticatedClient {
             scope: token.login.scope.clone(),
@@ -392,10 +425,14 @@ impl Identities {
     async fn authenticate(
         &self,
         credentials: ClientCredentials<'_>,
-        from: IpAddr,
+        origin: ClientOrigin,
     ) -> Result<AuthenticatedClient, NotAuthenticated> {
         let index = self.shared.index.load_full();
         if let Some(access) = &index.open_access {
+            if let Err(refusal) = origin.check(&index.admit).await {
+                self.shared.failures.fetch_add(1, Relaxed);
+                return Err(NotAuthenticated::NotAdmitted(refusal));
+            }
             return Ok(AuthenticatedClient {
                 scope: None,
                 access: access.clone(),
@@ -408,13 +445,13 @@ impl Identities {
         }
         let named = index.find(&credentials);
         let name = named.map(|identity| &*identity.name);
-        let source = FailureSource::new(from, name);
+        let source = FailureSource::new(origin.ip, name);
         let is_right = self.verify(&index, named, credentials, &source).await;
         let Some(identity) = named.filter(|_| is_right) else {
             self.shared.failures.fetch_add(1, Relaxed);
             let now = Instant::now();
             self.shared.backoff.lock().record_failure(&source, now);
-            info!(%from, identity = name, "authentication failed");
+            info!(from = %origin.ip, identity = name, "authentication failed");
             return Err(NotAuthenticated::Credentials);
         };
         Ok(AuthenticatedClient {
@@ -484,7 +521,7 @@ impl Identities {
     }
 }
 
-/// Everybody may do everything.
+/// The node's own user and root may do everything.
 impl Default for Identities {
     fn default() -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
@@ -505,7 +542,7 @@ impl Default for Identities {
     }
 }
 
-/// Two values are equal if they are clones, or if both let everybody do everything.
+/// Two values are equal if they are clones, or if neither has identities.
 impl PartialEq for Identities {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared) || (self.is_open() && other.is_open())
@@ -523,7 +560,13 @@ mod tests {
 
     use super::*;
 
-    const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    const HERE: ClientOrigin = ClientOrigin::of_user(crate::unix_user::UnixUser(0));
+
+    fn anywhere() -> ClientOrigin {
+        let mut origin = HERE;
+        origin.ip = rand::random::<[u8; 4]>().into();
+        origin
+    }
 
     /// Uses the lowest cost, so that tests are quick.
     fn hash(password: &str) -> String {
@@ -543,7 +586,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_identities_everybody_is_let_in_and_may_be_withdrawn() {
+    async fn without_identities_root_is_let_in_and_may_be_withdrawn() {
         let identities = Identities::default();
         assert!(
             identities.is_open()
@@ -610,8 +653,7 @@ mod tests {
             (ClientCredentials::Nothing, false),
             (ClientCredentials::Unknown, false),
         ] {
-            let from = IpAddr::V4(rand::random::<u32>().into());
-            let admitted = identities.authenticate(credentials, from).await;
+            let admitted = identities.authenticate(credentials, anywhere()).await;
             assert_eq!(admitted.is_ok(), is_right, "{credentials:?}");
         }
         assert_eq!(identities.failures(), 8);
@@ -630,8 +672,7 @@ mod tests {
             (ClientCredentials::Token("wrong"), false),
             (password("slow", "t0ken"), false),
         ] {
-            let from = IpAddr::V4(rand::random::<u32>().into());
-            let admitted = identities.authenticate(credentials, from).await;
+            let admitted = identities.authenticate(credentials, anywhere()).await;
             assert_eq!(admitted.is_ok(), is_right, "{credentials:?}");
         }
         let slow = Identities::new(&settings(&token("slow", &hash("t0ken")))).unwrap();

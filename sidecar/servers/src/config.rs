@@ -11,7 +11,7 @@ use tidings::Identity;
 use tidings::config::ConfigError;
 use tidings::identity::IdentityError;
 
-use crate::auth::IdentitiesConfig;
+use crate::auth::{Admit, IdentitiesConfig};
 use crate::gateway::GatewayConfig;
 use crate::http::HttpConfig;
 use crate::otlp::TracingConfig;
@@ -32,6 +32,10 @@ pub struct Config {
     /// The address for HTTP. Default `127.0.0.1:8222`. With `none` the listener stays closed.
     #[serde(serialize_with = "write_listener", deserialize_with = "read_listener")]
     pub http: Option<SocketAddr>,
+    /// The clients that a node without identities admits, besides those on its own machine that run as its own user or
+    /// as root. They may do everything. Entries are `user:NAME`, `group:NAME`, IP addresses, networks such as
+    /// `10.0.0.0/8`, and `everybody`. Default none. Name addresses only if you trust all their users.
+    pub admit: Vec<Admit>,
     /// Settings of the HTTP server. In a file they stand next to `http`.
     #[serde(flatten)]
     pub http_server: HttpConfig,
@@ -76,6 +80,7 @@ impl Default for Config {
         Self {
             client: Some((Ipv4Addr::LOCALHOST, 4222).into()),
             http: Some((Ipv4Addr::LOCALHOST, 8222).into()),
+            admit: Vec::new(),
             http_server: HttpConfig::default(),
             tls_dir: None,
             policy: PolicyNeed::Optional,

@@ -32,6 +32,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 use tracing::info;
 
+use crate::auth::ClientOrigin;
 use crate::common::long_answers::LongAnswerPool;
 use crate::listeners::acceptor::{self, Acceptor, Listener};
 use crate::listeners::descriptors;
@@ -54,7 +55,7 @@ use protocol::reply;
 use tidings::Node;
 use tidings::identity::Validity;
 use tidings::monitoring::Resource;
-use transport::peer::{Origin, Peer};
+use transport::peer::Peer;
 use transport::tls::Tls;
 pub use transport::tls::TlsError;
 /// The former name.
@@ -155,7 +156,7 @@ impl Gateway {
             .announce_listeners(self.0.clients.inner.listeners.clone());
         let gateway = self.clone();
         self.accept(listener, move |stream, addr, slot| {
-            let peer = Peer::new(Origin::Network(addr));
+            let peer = Peer::tcp(&stream, addr);
             let Some(slot) = slot else {
                 return gateway.reject_full(&stream, &peer);
             };
@@ -168,14 +169,14 @@ impl Gateway {
     pub fn serve_web_socket(&self, listener: TcpListener) {
         let gateway = self.clone();
         self.accept(listener, move |stream, addr, slot| {
-            let peer = Peer::new(Origin::Network(addr));
+            let mut peer = Peer::tcp(&stream, addr);
             let Some(slot) = slot else {
                 return info!(%peer, "refused a client: too many connections");
             };
             let context = Arc::clone(&gateway.0);
             gateway.spawn(slot, async move {
                 let accepting =
-                    web_socket::accept(&context.config, context.tls.as_deref(), stream, &peer);
+                    web_socket::accept(&context.config, context.tls.as_deref(), stream, &mut peer);
                 let leaving = context.node.leaving();
                 let socket = leaving.run_until_cancelled(accepting).await??;
                 Some(AcceptedClient::web_socket(&context, socket, peer))
@@ -189,7 +190,7 @@ impl Gateway {
         let gateway = self.clone();
         self.accept(unix, move |stream, _, slot| {
             let peer = match stream.peer_cred() {
-                Ok(credentials) => Peer::new(Origin::Process(credentials)),
+                Ok(credentials) => Peer::process(credentials),
                 Err(error) => return info!(%error, "cannot identify a client"),
             };
             let Some(slot) = slot else {
@@ -233,6 +234,7 @@ impl Gateway {
     pub(crate) fn serve_upgraded(
         &self,
         upgrading: OnUpgrade,
+        origin: ClientOrigin,
         socket: fn(Upgraded) -> Option<WebSocket>,
     ) -> bool {
         let slot = match Arc::clone(&self.0.slots).try_acquire_owned() {
@@ -243,7 +245,7 @@ impl Gateway {
         self.spawn(slot, async move {
             // This fails if the client disconnects before the upgrade is complete.
             let socket = socket(upgrading.await.ok()?)?;
-            let peer = Peer::new(Origin::Network(socket.tcp().peer_addr().ok()?));
+            let peer = Peer::network(socket.tcp().peer_addr().ok()?, origin);
             Some(AcceptedClient::web_socket(&context, socket, peer))
         });
         true

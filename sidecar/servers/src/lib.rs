@@ -38,6 +38,7 @@ mod schedule_guard;
 pub mod sharing;
 mod sidecar;
 pub mod tls;
+pub mod unix_user;
 
 pub use config::Config;
 pub use gateway::{FileMode, GatewayConfig, TlsConfig};

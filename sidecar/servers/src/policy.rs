@@ -42,7 +42,7 @@ impl ShownPolicy {
     /// # Errors
     /// When it has rules that this version does not know.
     pub fn of(signed: &SignedPolicy) -> serde_json::Result<Self> {
-        let mut rules: Policy = serde_json::from_str(signed.text())?;
+        let mut rules = Policy::from_signed(signed.text())?;
         for identity in &mut rules.access.identities {
             for secret in identity.password.iter_mut().chain(&mut identity.token) {
                 "hidden".clone_into(secret);
@@ -161,7 +161,7 @@ fn apply(identities: &Identities, signed: &SignedPolicy) {
 }
 
 fn apply_text(identities: &Identities, text: &str) -> anyhow::Result<()> {
-    let policy: Policy = serde_json::from_str(text)?;
+    let policy = Policy::from_signed(text)?;
     let keys = TokenKeysConfig::of_policy(text)?.parse(&policy.access)?;
     Ok(identities.apply_policy(policy, keys)?)
 }

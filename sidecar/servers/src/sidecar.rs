@@ -253,6 +253,7 @@ impl BoundListeners {
             Gateway::with_revoker(&node, gateway_config.clone(), client_addr, revoker.clone())
         });
         let gateway = gateway.transpose()?;
+        identities.admit_also(&config.admit);
         identities.set_home(&config.gateway.scope);
         policy::follow(&node, &identities, config.policy).await;
         revoker.start().await;

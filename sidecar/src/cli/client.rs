@@ -4,6 +4,7 @@
 
 pub(crate) mod connection;
 mod credentials;
+pub(crate) mod default_node;
 pub(crate) mod events;
 pub(crate) mod failover;
 pub(crate) mod greeting;

@@ -59,7 +59,7 @@ pub(crate) struct SignArgs {
     /// [default: ca, or if that does not exist, the one that `tidings init` has made]
     #[arg(long, value_name = "DIR")]
     ca_dir: Option<PathBuf>,
-    /// Sign the policy even if it is empty. Nodes without identities of their own then admit everybody
+    /// Sign the policy even if it is empty. Nodes without identities of their own then admit only their own user and root
     #[arg(long)]
     allow_empty: bool,
 }
@@ -115,8 +115,8 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
     // A failed export leaves an empty file.
     ensure!(
         args.allow_empty || !policy.is_empty(),
-        "the policy in {} is empty, so it would remove all identities and rules, which may open the \
-         cluster to everybody; if you want that, add --allow-empty",
+        "the policy in {} is empty, so it would remove all identities and rules; \
+         if you want that, add --allow-empty",
         args.policy.source.display()
     );
     let ca_dir = args.ca_dir.clone().unwrap_or_else(default_ca_dir);
@@ -137,7 +137,7 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
     files::write(&ca_dir, &[file], true)?;
     if before.as_ref().is_some_and(has_identities) && !has_identities(&signed) {
         output::write_stderr(
-            "warning: this policy removes all identities, so nodes without their own admit everybody; \
+            "warning: this policy removes all identities, so nodes without their own admit only their own user and root; \
              to undo that, sign the previous file again",
         );
     }

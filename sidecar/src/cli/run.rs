@@ -14,14 +14,14 @@ mod systemd;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
 use tidings::config::Proxy;
 use tidings::view::Incarnation;
-use tidings_servers::api::Owner;
+use tidings_servers::auth::Admit;
 use tidings_servers::listeners::{PortTaken, descriptors};
 use tidings_servers::{Sidecar, SidecarError};
 use tokio::signal::unix::SignalKind;
@@ -131,7 +131,7 @@ async fn run_once(
             Err(error) => warn!(%error, "ignoring HTTPS_PROXY"),
         }
     }
-    let owner = args.background.is_some().then(this_user);
+    let admit = config.admit.clone();
     let raised = descriptors::raise();
     let clients_wanted = config.node.limits.sessions_max.get();
     let listen = config.node.listen;
@@ -158,9 +158,6 @@ async fn run_once(
         },
         stop = signals.next() => return Ok(End::Exit(stop.exit_code())),
     };
-    if let Some(owner) = owner {
-        sidecar.clients().announce_owner(owner);
-    }
     if let Err(error) = raised {
         warn!(%error, "cannot raise the limit on open files");
     }
@@ -171,6 +168,7 @@ async fn run_once(
         control::start(sidecar.node(), files, reloader);
     }
     log_listening(&sidecar, clients_wanted);
+    log_who_may_connect(&sidecar, &admit);
 
     let node = sidecar.node();
     if let Some(background) = args.background() {
@@ -222,16 +220,6 @@ async fn run_once(
     Ok(End::Exit(ExitCode::SUCCESS))
 }
 
-fn this_user() -> Owner {
-    let uid = rustix::process::geteuid().as_raw();
-    // Only the system's own program knows the users of a directory service.
-    let name = match Command::new("id").arg("-un").output() {
-        Ok(id) if id.status.success() => String::from_utf8_lossy(&id.stdout).trim().to_owned(),
-        _ => uid.to_string(),
-    };
-    Owner { uid, name }
-}
-
 /// Logs the node's names and addresses.
 fn log_listening(sidecar: &Sidecar, clients_wanted: usize) {
     let node = sidecar.node();
@@ -253,7 +241,6 @@ fn log_listening(sidecar: &Sidecar, clients_wanted: usize) {
             "the limit on open files allows fewer clients than configured"
         );
     }
-    log_who_may_connect(sidecar);
     if node.addr().is_none() {
         info!(
             "without certificates this node runs alone; to form a cluster, run `tidings init` instead, \
@@ -263,7 +250,7 @@ fn log_listening(sidecar: &Sidecar, clients_wanted: usize) {
 }
 
 /// Logs who may connect, with a warning if that may be a risk.
-fn log_who_may_connect(sidecar: &Sidecar) {
+fn log_who_may_connect(sidecar: &Sidecar, admit: &[Admit]) {
     let listeners = [
         sidecar.client_addr(),
         sidecar.web_socket_addr(),
@@ -275,12 +262,16 @@ fn log_who_may_connect(sidecar: &Sidecar) {
     }
     let is_loopback_only = listeners.all(|addr| addr.ip().is_loopback());
     match (sidecar.identities().is_open(), is_loopback_only) {
-        (true, true) => info!(
-            "there are no identities: every user of this machine may do everything, as client and over HTTP"
+        (true, _) if admit.is_empty() => info!(
+            "there are no identities, so only this user and root may connect, from this machine; `admit` names others"
         ),
-        (true, false) => warn!(
-            "there are no identities: everybody who can reach this machine may do everything, as client and over HTTP; \
-             add [[identities]] to the settings, or listen on loopback"
+        (true, _) => info!(
+            admit = admit
+                .iter()
+                .map(Admit::to_string)
+                .collect::<Vec<_>>()
+                .join(","),
+            "there are no identities, so this user, root and the admitted clients may do everything"
         ),
         (false, true) => info!("only configured identities may connect"),
         (false, false) => warn!(

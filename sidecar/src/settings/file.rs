@@ -95,6 +95,7 @@ pub(crate) fn read_token_keys(
     }
     let keys: TokenKeysConfig = convert(path, values)?;
     keys.parse(access)
+        .and_then(|keys| keys.check_issuers())
         .map_err(|error| anyhow!("in {source}: {error}"))?;
     Ok(keys)
 }
@@ -281,8 +282,8 @@ mod tests {
             file.write_all(text.as_bytes()).unwrap();
             read(file.path()).unwrap().1.roles["r"]
                 .publish
+                .clone()?
                 .allow
-                .clone()
         };
         let expected = rules("roles.r.publish = { allow = ['kb.>'] }");
         assert_eq!(expected.as_ref().map(Vec::len), Some(1));

@@ -31,10 +31,17 @@ use crate::client::Client;
 
 const ROLES: &str = r#"
     [roles.boss]
+    work = [">"]
     view = "everything"
+    operate = true
+    history = true
+    describe = true
     [roles.worker]
     publish = { allow = ["work.>", "$TIDINGS.presence.work.>", "$TIDINGS.barrier"], deny = ["work.secret"] }
     subscribe = { allow = ["work.>", "_INBOX.>"], deny = ["work.secret"] }
+    work = { allow = ["work.>"], deny = ["work.secret"] }
+    view = "scope"
+    describe = true
     [roles.mute]
     publish = { allow = [] }
     subscribe = { deny = [">"] }
@@ -302,8 +309,14 @@ async fn reload_disconnects_removed_identities_and_reports_lost_permissions() {
     // The passwords are the same as before, but their hashes have new salts.
     let before: IdentitiesConfig = config.clone();
     config.identities.retain(|own| own.name != "boss");
-    config.roles.get_mut("worker").unwrap().subscribe.deny =
-        vec!["work.b.c".parse().unwrap(), "work.a".parse().unwrap()];
+    config
+        .roles
+        .get_mut("worker")
+        .unwrap()
+        .subscribe
+        .as_mut()
+        .unwrap()
+        .deny = vec!["work.b.c".parse().unwrap(), "work.a".parse().unwrap()];
     let worker_password = |config: &IdentitiesConfig| {
         config
             .identities
@@ -357,7 +370,7 @@ async fn client_is_told_when_a_reload_ends_its_gap_subscription() {
     let worker = |config: &mut IdentitiesConfig, subscribe: &[&str]| {
         let role = config.roles.get_mut("worker").unwrap();
         let allow = subscribe.iter().map(|rule| rule.parse().unwrap());
-        role.subscribe.allow = Some(allow.collect());
+        role.subscribe.as_mut().unwrap().allow = Some(allow.collect());
     };
     worker(&mut config, &["work.>", "$TIDINGS.gaps"]);
     server.sidecar.identities().replace(&config).unwrap();

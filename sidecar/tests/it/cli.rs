@@ -8,6 +8,7 @@ mod joining;
 mod kubernetes;
 mod mcp_serve;
 mod mcp_share;
+mod other_users;
 mod process;
 mod reference;
 mod running;

@@ -282,9 +282,17 @@ async fn web_pages_of_other_sites_get_nothing() {
         let is_told = answer.contains("incarnation");
         (answer[9..12].to_owned(), is_told)
     };
-    for good in ["localhost", "127.0.0.1:8222", "node.internal"] {
+    let own_name = format!("node.internal:{}", server.addr.port());
+    for good in ["localhost", "127.0.0.1:8222", &own_name] {
         let told = status(&format!("host: {good}\r\n")).await;
         assert_eq!(told, ("200".into(), true), "{good}");
+    }
+    for forwarded in [
+        "host: node.internal",
+        "host: localhost\r\nx-forwarded-for: 10.0.0.7",
+    ] {
+        let told = status(&format!("{forwarded}\r\n")).await;
+        assert_eq!(told, ("403".into(), false), "{forwarded}");
     }
     let told = status("host: evil.example\r\n").await;
     assert_eq!(told, ("421".into(), false));

@@ -257,7 +257,9 @@ async fn jobs_over_http_follow_the_roles_and_name_their_verified_sender() {
         [roles.worker]
         publish = { allow = [] }
         subscribe = { allow = ['work.>'] }
+        work = ['work.>']
         [roles.stranger]
+        publish = ['>']
         subscribe = { allow = ['other'] }";
     let names = ["client", "worker", "stranger"];
     let config = Config {

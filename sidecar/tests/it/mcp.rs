@@ -233,12 +233,17 @@ const IDENTITIES: &str = r#"
     role = 'worker'
     token = 'WORKER'
     [roles.boss]
+    work = [">"]
+    operate = true
+    history = true
     view = "everything"
     scope = "shop"
     [roles.worker]
     publish = { allow = ["work.>"] }
     allow_responses = { max = 1, expires = "1m" }
     subscribe = { allow = ["work.>"] }
+    work = ["work.>"]
+    view = "scope"
     scope = "shop"
 "#;
 

@@ -359,9 +359,10 @@ async fn subscriptions_are_listed_with_what_they_have_received() {
 
 #[tokio::test]
 async fn reason_for_the_end_of_a_connection_has_the_name_of_the_nats_server() {
-    let identities: IdentitiesConfig =
-        toml::from_str("[[identities]]\nname = 'a'\nrole = 'all'\nanonymous = true\n[roles.all]")
-            .unwrap();
+    let identities: IdentitiesConfig = toml::from_str(
+        "[[identities]]\nname = 'a'\nrole = 'all'\nanonymous = true\n[roles.all]\nwork = '>'",
+    )
+    .unwrap();
     let config = GatewayConfig {
         identities: Identities::new(&identities).unwrap(),
         ..GatewayConfig::default()

@@ -1,5 +1,6 @@
 use tidings_membership::{Pattern, Topic};
 
+use super::inboxes;
 use super::permissions::{Denied, Rules, SubscribeRule, Visibility};
 use super::rights::{Right, Rights};
 use super::user::{self, User};
@@ -15,6 +16,8 @@ pub(super) struct CompiledPermissions {
     /// The denied parts of wider subscriptions. Messages in them are not delivered.
     receive_deny: PatternTree<Vec<SubscribeRule>>,
     user: Option<User>,
+    /// The prefix of the identity's own reply inboxes.
+    inbox_prefix: Option<Box<str>>,
     /// Whether the user may see the members of the topics to which it may subscribe.
     shows_members: bool,
 }
@@ -49,14 +52,18 @@ impl CompiledPermissions {
             work: rights.work_rules(),
             rights,
             user: None,
+            inbox_prefix: None,
             shows_members: false,
         }
     }
 
-    /// Like [`new`](Self::new), with the restrictions of a user if there is one.
-    pub(super) fn with_user(mut rights: Rights, user: Option<&User>) -> Self {
+    /// Like [`new`](Self::new), for the identity with these inboxes, and with the restrictions of a user if there is one.
+    pub(super) fn of_identity(mut rights: Rights, inbox_prefix: &str, user: Option<&User>) -> Self {
         let Some(user) = user else {
-            return Self::new(rights);
+            return Self {
+                inbox_prefix: Some(inbox_prefix.into()),
+                ..Self::new(rights)
+            };
         };
         let shows_members = rights.permissions.sight != Visibility::Nothing;
         user::restrict(&mut rights);
@@ -70,6 +77,12 @@ impl CompiledPermissions {
     /// Returns the user, if these are a user's permissions and their patterns do not apply to the subject.
     fn restricted_user(&self, subject: &str) -> Option<&User> {
         self.user.as_ref().filter(|_| user::is_reserved(subject))
+    }
+
+    /// Whether the identity owns this inbox, or may read those of all identities.
+    fn reads_inbox(&self, subject: &str) -> bool {
+        let own = self.inbox_prefix.as_deref();
+        self.rights.audit != Some(false) || own.is_some_and(|own| subject.starts_with(own))
     }
 
     /// Checks for one right of each group. Without a target, it skips the rights that depend on one.
@@ -153,6 +166,7 @@ impl CompiledPermissions {
 
     /// Returns whether a message may be published on this topic.
     pub(super) fn publishes(&self, topic: &Topic) -> bool {
+        let topic = &*inboxes::without_prefix(topic, topic.as_str());
         let mut is_allowed = self.rights.permissions.publish.allow.is_none();
         let mut is_denied = false;
         self.publish.for_each_match(topic, &mut |allows| {
@@ -164,6 +178,7 @@ impl CompiledPermissions {
 
     /// Returns whether messages may be published on every topic that the pattern matches.
     pub(super) fn publishes_all(&self, pattern: &Pattern) -> bool {
+        let pattern = &*inboxes::without_prefix(pattern, pattern.as_str());
         let Rules { allow, deny } = &self.rights.permissions.publish;
         let allowed = allow
             .as_ref()
@@ -179,6 +194,10 @@ impl CompiledPermissions {
         if let Some(user) = self.restricted_user(pattern.as_str()) {
             return queue.is_none() && user.owns_inbox(pattern.as_str());
         }
+        if inboxes::has_owner(pattern.as_str()) && !self.reads_inbox(pattern.as_str()) {
+            return false;
+        }
+        let pattern = &*inboxes::without_prefix(pattern, pattern.as_str());
         // A member of a queue group takes messages away from the other members.
         let needs_named_group = self.user.is_some() && queue.is_some();
         let Rules { allow, deny } = &self.rights.permissions.subscribe;
@@ -200,11 +219,16 @@ impl CompiledPermissions {
     }
 
     /// Returns whether a message on this topic may be delivered to an allowed subscription, in this
-    /// queue group if one is given.
-    pub(super) fn receives(&self, topic: &Topic, queue: Option<&str>) -> bool {
+    /// queue group if one is given. A subscription `is_private` if it names the inboxes of a single client.
+    pub(super) fn receives(&self, topic: &Topic, queue: Option<&str>, is_private: bool) -> bool {
         if let Some(user) = self.restricted_user(topic.as_str()) {
             return user.owns_inbox(topic.as_str());
         }
+        let subject = topic.as_str();
+        if !is_private && subject.starts_with(inboxes::INBOX) && !self.reads_inbox(subject) {
+            return false;
+        }
+        let topic = &*inboxes::without_prefix(topic, subject);
         let mut receives = true;
         let denies = |rules: &Vec<SubscribeRule>| rules.iter().any(|rule| rule.denies_to(queue));
         let found = &mut |rules: &Vec<_>| receives &= !denies(rules);
@@ -326,7 +350,7 @@ mod tests {
             ("w.x.a.b", true),
         ] {
             let topic = topic.parse().unwrap();
-            assert_eq!(book.receives(&topic, None), received, "{topic}");
+            assert_eq!(book.receives(&topic, None, false), received, "{topic}");
         }
     }
 
@@ -345,7 +369,11 @@ mod tests {
             ("jobs.no", Some("workers"), false),
         ] {
             let topic = topic.parse().unwrap();
-            assert_eq!(book.receives(&topic, queue), received, "{topic} {queue:?}");
+            assert_eq!(
+                book.receives(&topic, queue, false),
+                received,
+                "{topic} {queue:?}"
+            );
         }
     }
 
@@ -421,7 +449,7 @@ mod tests {
             prop_assert_eq!(book.publishes(&topic), is_allowed && !is_denied);
             let gets = subscription.matches(&topic)
                 && book.subscribes(&subscription, None)
-                && (subscription.is_literal() || book.receives(&topic, None));
+                && (subscription.is_literal() || book.receives(&topic, None, false));
             prop_assert!(!gets || (is_allowed && !is_denied));
         }
     }

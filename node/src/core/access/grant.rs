@@ -141,10 +141,10 @@ impl Grant {
     }
 
     /// Returns whether a message on this topic may be delivered to a subscription of the session,
-    /// in this queue group if one is given.
-    pub(crate) fn receives(&self, topic: &Topic, queue: Option<&str>) -> bool {
+    /// in this queue group if one is given. A subscription `is_private` if it names the inboxes of a single client.
+    pub(crate) fn receives(&self, topic: &Topic, queue: Option<&str>, is_private: bool) -> bool {
         let rules = self.access.rules();
-        rules.is_none_or(|rules| rules.receives(topic, queue))
+        rules.is_none_or(|rules| rules.receives(topic, queue, is_private))
     }
 
     /// Checks whether the session may work on the jobs of these topics. A refusal is neither counted

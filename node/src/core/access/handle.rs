@@ -12,6 +12,7 @@ use tracing::field::display;
 use tracing::info;
 
 use super::compiled_permissions::{CompiledPermissions, Target};
+use super::inboxes;
 use super::permissions::{Denied, Permissions, Visibility};
 use super::rights::{Right, Rights};
 use super::user::{MEMBERSHIP_BYTES_MAX, PENDING_MAX, User};
@@ -58,6 +59,7 @@ struct AccessState {
     rules: Option<ArcSwap<CompiledPermissions>>,
     holders: Mutex<Holders>,
     user: Option<User>,
+    inbox_prefix: String,
 }
 
 #[derive(Debug, Default)]
@@ -110,14 +112,19 @@ impl Access {
     }
 
     fn of(name: &str, rights: Option<Rights>, user: Option<&User>) -> Self {
-        let rules = rights
-            .map(|rights| ArcSwap::from_pointee(CompiledPermissions::with_user(rights, user)));
+        let inbox_prefix = user.map_or_else(
+            || inboxes::prefix_of(name),
+            |user| user.inbox_prefix().into(),
+        );
+        let compile = |rights| CompiledPermissions::of_identity(rights, &inbox_prefix, user);
+        let rules = rights.map(compile).map(ArcSwap::from_pointee);
         Self(Some(Arc::new(AccessState {
             name: name.into(),
             role: Mutex::default(),
             rules,
             holders: Mutex::default(),
             user: user.cloned(),
+            inbox_prefix,
         })))
     }
 
@@ -141,8 +148,9 @@ impl Access {
     pub fn change_rights(&self, rights: Rights) {
         let Some(identity) = &self.0 else { return };
         let Some(rules) = &identity.rules else { return };
-        rules.store(Arc::new(CompiledPermissions::with_user(
+        rules.store(Arc::new(CompiledPermissions::of_identity(
             rights,
+            &identity.inbox_prefix,
             self.user(),
         )));
         for holder in identity.holders() {
@@ -214,6 +222,27 @@ impl Access {
     /// Returns the user, if this is the [access of one](Self::of_user).
     pub fn user(&self) -> Option<&User> {
         self.0.as_ref()?.user.as_ref()
+    }
+
+    /// Returns the beginning of the reply inboxes that belong to the identity. An access that may do everything has none.
+    pub fn inbox_prefix(&self) -> Option<&str> {
+        let identity = self
+            .0
+            .as_ref()
+            .filter(|identity| identity.rules.is_some())?;
+        Some(&identity.inbox_prefix)
+    }
+
+    /// Returns the name of a reply inbox below the [identity's prefix](Self::inbox_prefix). If a request names this as
+    /// its reply topic, the answer reaches the identity's subscriptions to `inbox`, and otherwise only
+    /// [auditors](Rights::audit). Returns none for any other topic, and if the access has no prefix.
+    pub fn private_inbox(&self, inbox: &Topic) -> Option<Topic> {
+        inboxes::with_prefix(inbox.as_str(), self.inbox_prefix()?)
+    }
+
+    /// Like [`private_inbox`](Self::private_inbox), for a subscription.
+    pub(crate) fn private_inboxes(&self, pattern: &Pattern) -> Option<Pattern> {
+        inboxes::with_prefix(pattern.as_str(), self.inbox_prefix()?)
     }
 
     /// Returns the owner of the account that this access is charged to. For the default access, the name is

@@ -196,25 +196,31 @@ impl fmt::Display for SubscribeRule {
 #[non_exhaustive]
 pub enum Denied {
     /// Publishing on a topic.
-    #[error("this identity may not publish on this topic")]
+    #[error("this identity may not publish on this topic; its role needs that in `publish`")]
     Publish,
     /// Subscribing to a topic or pattern.
-    #[error("this identity may not subscribe to this topic or pattern")]
+    #[error(
+        "this identity may not subscribe to this topic or pattern; its role needs that in `subscribe`"
+    )]
     Subscribe,
     /// Seeing that part of the cluster.
     #[error("this identity may not see this part of the cluster with its `view`")]
     See,
     /// Describing a topic.
-    #[error("this identity may not describe this topic")]
+    #[error(
+        "this identity may not describe this topic; its role needs `describe`, and the topic in `publish`"
+    )]
     Describe,
     /// Publishing in another scope.
     #[error("this identity may not publish in this scope")]
     Scope,
     /// Working on the jobs of a topic or pattern.
-    #[error("this identity may not work on the jobs of this topic or pattern")]
+    #[error(
+        "this identity may not work on the jobs of this topic or pattern; its role needs that in `work`"
+    )]
     Work,
     /// Operating the node.
-    #[error("this identity may not operate the node")]
+    #[error("this identity may not operate the node; its role needs `operate`")]
     Operate,
     /// Asking for replies on a topic that is not one of the user's inboxes.
     #[error("this identity may not ask for replies outside its own inbox")]

@@ -29,6 +29,9 @@ pub struct Rights {
     /// Whether the identity may declare and clear the history of the topics on which it may publish. By default it
     /// may if it may operate the node.
     pub history: Option<bool>,
+    /// Whether a session may receive the answers to other identities, by subscribing to their reply inboxes or to
+    /// `_INBOX.>`. By default it may, unless it belongs to a user.
+    pub audit: Option<bool>,
 }
 
 /// A right that an [operation](crate::access::Operation) can need.
@@ -91,6 +94,7 @@ impl From<Permissions> for Rights {
             operate: None,
             submit: None,
             history: None,
+            audit: None,
         }
     }
 }

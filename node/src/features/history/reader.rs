@@ -227,7 +227,7 @@ impl Reader {
     fn stripes<'a>(&self, store: &'a Store, keys: &[TopicKey]) -> impl Iterator<Item = Part<'a>> {
         let is_allowed = |topic: &&TopicHistory| {
             let both = self.interest.grant.as_ref().zip(topic.name.as_ref());
-            both.is_none_or(|(grant, (_, name))| grant.receives(name, None))
+            both.is_none_or(|(grant, (_, name))| grant.receives(name, None, false))
         };
         let topics = keys
             .iter()

@@ -25,6 +25,9 @@ pub struct CheckupAnswer {
     /// Always empty. It remains for programs that were written for release 0.4.
     #[serde(default)]
     pub too_old_for_policy: Vec<NodeId>,
+    /// Whether its policy was signed by a release in which the omitted keys of a role granted rights.
+    #[serde(default)]
+    pub policy_outdated: bool,
     /// Whether it listens for peers on TCP.
     pub listens_on_tcp: bool,
     /// Whether its settings forbid links over UDP.
@@ -190,6 +193,7 @@ impl CheckupAnswer {
         Self {
             nodes: NodeAnswer::all(node),
             too_old_for_policy: Vec::new(),
+            policy_outdated: false,
             certificate: certificate.map(|(validity, revocations)| CertificateAnswer {
                 revoked: revocations.is_revoked(node.name(), validity.not_before()),
                 ..validity.into()

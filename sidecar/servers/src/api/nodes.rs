@@ -9,15 +9,6 @@ use tidings::monitoring::LinkInfo;
 use tidings::view::{Incarnation, NodeSummary};
 use tidings::{Node, NodeId};
 
-/// The user of a machine for whom a node runs in the background.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owner {
-    /// The user's id.
-    pub uid: u32,
-    /// The user's name, or the id if the user has no name.
-    pub name: String,
-}
-
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

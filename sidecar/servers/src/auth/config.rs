@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
-use tidings::access::{Permissions, Responses, Rights, Rules, SubscribeRule, Visibility};
+use tidings::access::{Responses, Rules, SubscribeRule, Visibility};
 use tidings::config::Count;
 use tidings::policy::{Rate, RateRule, SchemaRule};
 use tidings::{Pattern, Scope};
@@ -9,7 +9,7 @@ use tidings::{Pattern, Scope};
 use super::{short_rules, tool_lists};
 
 /// The identities that may connect to a node, and their
-/// roles. Without identities everybody may do everything.
+/// roles. Without identities, the node admits only its own user, root and the clients in `admit`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IdentitiesConfig {
@@ -49,22 +49,27 @@ pub struct IdentityConfig {
     pub anonymous: bool,
 }
 
-/// The permissions of all identities with this role.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The permissions of all identities with this role. An omitted key grants nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RoleConfig {
     /// The scope of these identities. Default: the scope of the gateway (`gateway.scope`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
-    /// The topics on which they may publish. Default
-    /// all, or only answers if `allow_responses` is set.
-    #[serde(deserialize_with = "tool_lists::deserialize_publish")]
-    pub publish: Rules<Pattern>,
-    /// The topics to which they may subscribe. Default all.
-    #[serde(deserialize_with = "short_rules::deserialize")]
-    pub subscribe: Rules<SubscribeRule>,
-    /// The topics whose jobs and mail they may take and answer. Set it to `[]` for a role that should
-    /// only read. Default: the topics to which they may subscribe outside a queue group.
+    /// The topics on which they may publish. Default none, except that `work = [">"]` without `publish` and
+    /// `subscribe` allows a configured identity all topics.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "tool_lists::deserialize_publish"
+    )]
+    pub publish: Option<Rules<Pattern>>,
+    /// The topics to which they may subscribe. Add `_INBOX.>` if they send requests. Default as for `publish`.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "short_rules::deserialize_some"
+    )]
+    pub subscribe: Option<Rules<SubscribeRule>>,
+    /// The topics whose jobs and mail they may take and answer, and that they may claim. Default none.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "short_rules::deserialize_some"
@@ -78,19 +83,24 @@ pub struct RoleConfig {
     )]
     pub allow_responses: Option<Responses>,
     /// The visible part of the cluster: `nothing`, `scope` (the nodes, and the topics and
-    /// members of their own scope) or `everything` (all scopes, and metrics). Default `scope`.
-    pub view: Visibility,
-    /// Whether they may drain the node, from its own machine. Set it to `false` for monitoring.
-    /// Default: only if `view` is `everything`.
+    /// members of their own scope) or `everything` (all scopes, and metrics). Default `nothing`, or `scope` if
+    /// `publish` allows the request `$TIDINGS.members.…`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub view: Option<Visibility>,
+    /// Whether they may drain the node, from its own machine, and force the release of a claim. Default no.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operate: Option<bool>,
     /// Whether they may declare and clear the history of topics on which they may publish. Users with
-    /// signed tokens never may. Default: only if they may `operate`.
+    /// signed tokens never may. Default no.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<bool>,
-    /// Whether they may describe topics on which they may
-    /// publish, including the JSON Schema. Default yes.
-    pub describe: bool,
+    /// Whether they may describe topics on which they may publish. A description's JSON Schema binds all
+    /// publishers. Default no.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub describe: Option<bool>,
+    /// Whether they may read the answers to other identities, if `subscribe` allows `_INBOX.>`. Default no.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit: Option<bool>,
     /// The maximum number of sessions of each identity: its clients, and
     /// publishing over HTTP. Default: as many as the node has room for.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -104,6 +114,10 @@ pub struct RoleConfig {
     /// The rate at which each identity may publish on a node. Default unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_rate: Option<Rate>,
+    /// What an omitted `work` grants to configured identities, in a policy of an earlier release.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub implied_work: Option<Rules<Pattern>>,
 }
 
 impl IdentitiesConfig {
@@ -115,57 +129,6 @@ impl IdentitiesConfig {
             Some(rule)
         });
         self.rates.iter().cloned().chain(of_roles)
-    }
-}
-
-impl Default for RoleConfig {
-    fn default() -> Self {
-        Self {
-            scope: None,
-            publish: Rules::default(),
-            subscribe: Rules::default(),
-            work: None,
-            allow_responses: None,
-            view: Visibility::Scope,
-            operate: None,
-            history: None,
-            describe: true,
-            sessions_max: None,
-            subscriptions_max: None,
-            payload_bytes_max: None,
-            publish_rate: None,
-        }
-    }
-}
-
-impl RoleConfig {
-    /// Converts the role to rights of the library.
-    pub fn rights(&self) -> Rights {
-        let mut rights = Rights::from(self.permissions());
-        rights.work.clone_from(&self.work);
-        rights.operate = self.operate;
-        rights.history = self.history;
-        rights
-    }
-
-    /// Returns the [rights](Self::rights) without `work`, `operate` and `history`.
-    pub fn permissions(&self) -> Permissions {
-        let mut publish = self.publish.clone();
-        if self.allow_responses.is_some() {
-            // As in the NATS server, the right to answer does
-            // not include the right to publish everything.
-            publish.allow.get_or_insert_default();
-        }
-        Permissions {
-            publish,
-            subscribe: self.subscribe.clone(),
-            responses: self.allow_responses,
-            sight: self.view,
-            describes_nothing: !self.describe,
-            sessions_max: self.sessions_max,
-            subscriptions_max: self.subscriptions_max,
-            payload_bytes_max: self.payload_bytes_max,
-        }
     }
 }
 
@@ -184,7 +147,7 @@ fn deserialize_responses<'de, D: Deserializer<'de>>(
     })
 }
 
-/// The rules of a cluster. The text of a signed policy is this struct as JSON.
+/// The rules of a cluster. The text of a signed policy is [this struct as JSON](Self::to_signed).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {

@@ -6,6 +6,7 @@ use ring::hmac;
 use tidings::Scope;
 use tidings::access::{Access, Rights};
 
+use super::admit::Admit;
 use super::config::{IdentitiesConfig, IdentityConfig, RoleConfig};
 use super::nkey::{UserKey, UserKeyError};
 use super::secret::{PasswordSecret, SecretError, TokenSecret};
@@ -14,8 +15,10 @@ use super::tokens::jwt::is_jwt;
 /// The identities in the settings, indexed by their credentials.
 #[derive(Debug, Default)]
 pub(super) struct IdentityIndex {
-    /// The access of every client while there are no identities.
+    /// The access of every admitted client while there are no identities.
     pub(super) open_access: Option<Access>,
+    /// The clients that get `open_access`, besides the node's own user and root.
+    pub(super) admit: Vec<Admit>,
     by_name: HashMap<Box<str>, Arc<Identity>>,
     by_token: HashMap<TokenSecret, Arc<Identity>>,
     /// The identity whose token has a slow hash. There is only one, because such a
@@ -129,7 +132,7 @@ pub enum IdentityProblem {
 }
 
 impl IdentityIndex {
-    /// Creates the state without identities, in which everybody may do everything.
+    /// Creates the state without identities, in which admitted clients may do everything.
     pub(super) fn open() -> Self {
         Self {
             // Without a name, its messages are unverified.
@@ -195,10 +198,20 @@ impl IdentityIndex {
         self.open_access.is_none() && self.by_name.is_empty() && !self.has_token_keys
     }
 
+    /// Lets the clients without an identity keep their sessions, if all of them are still admitted.
+    pub(super) fn keep_open_access(&mut self, before: &Self) {
+        let admits_all = before.admit.iter().all(|entry| self.admit.contains(entry));
+        if admits_all && self.open_access.is_some() && before.open_access.is_some() {
+            self.open_access.clone_from(&before.open_access);
+        }
+    }
+
     /// Ends the sessions of identities in `before` that are
     /// gone, and applies the new permissions to the others.
     pub(super) fn update_sessions(&self, before: &Self) {
-        if let Some(access) = &before.open_access {
+        if let Some(access) = &before.open_access
+            && !self.open_access.iter().any(|kept| kept.is_same(access))
+        {
             access.withdraw();
         }
         for (name, old) in &before.by_name {

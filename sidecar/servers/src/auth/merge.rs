@@ -2,14 +2,14 @@
 //!
 //! The settings can restrict a role of the policy, and add identities in the policy's `node_roles`.
 
-use std::collections::BTreeMap;
-
 use tidings::Pattern;
 use tidings::access::{Rules, SubscribeRule};
 use tracing::warn;
 
 use super::config::{IdentitiesConfig, Policy, RoleConfig};
+use super::grants::Holder;
 use super::index::{IdentitiesError, IdentityIndex};
+use super::issuers::may_mix_users;
 use super::tokens::keys::TokenKeys;
 
 /// Returns the identities in force, and logs those of the settings that the policy overrules.
@@ -18,7 +18,7 @@ pub(super) fn merge(
     local: &IdentitiesConfig,
     before: &IdentityIndex,
 ) -> Result<IdentityIndex, IdentitiesError> {
-    let mut merged = with_local_roles(policy, local);
+    let mut merged = with_local_roles(policy, local, Holder::Identity);
     if merged.identities.is_empty() {
         merged.identities.clone_from(&local.identities);
         return IdentityIndex::new(&merged, before);
@@ -47,6 +47,14 @@ pub(super) fn token_keys(policy: &Policy, of_policy: &TokenKeys, local: &TokenKe
     let is_overruled = |role: &String| !admits_any_role && !policy.node_roles.contains(role);
     let mut keys = of_policy.clone();
     for mut key in local.0.iter().cloned() {
+        if let Some(other) = of_policy.0.iter().find(|other| may_mix_users(&key, other)) {
+            warn!(
+                key = key.name,
+                of_policy = other.name,
+                "ignoring a token key of the settings, because its users could pass for those of another issuer; give it a `user_prefix`"
+            );
+            continue;
+        }
         for role in key.roles.extract_if(.., is_overruled) {
             warn!(
                 key = key.name,
@@ -58,64 +66,48 @@ pub(super) fn token_keys(policy: &Policy, of_policy: &TokenKeys, local: &TokenKe
     keys
 }
 
-/// Returns the roles in force for users. A user works on jobs only if both definitions of its role say so.
-pub(super) fn user_roles(
+/// Returns the policy's identities, with the roles in force on this node for this kind of client.
+pub(super) fn with_local_roles(
     policy: &Policy,
     local: &IdentitiesConfig,
-) -> BTreeMap<String, RoleConfig> {
-    let mut roles = with_local_roles(policy, local).roles;
-    for (name, definition) in policy.access.roles.iter().chain(&local.roles) {
-        if let Some(role) = roles.get_mut(name).filter(|_| definition.work.is_none()) {
-            role.work = None;
-        }
-    }
-    roles
-}
-
-/// Returns the policy's identities, with the roles in force on this node.
-pub(super) fn with_local_roles(policy: &Policy, local: &IdentitiesConfig) -> IdentitiesConfig {
+    holder: Holder,
+) -> IdentitiesConfig {
     let mut merged = policy.access.clone();
     for role in merged.roles.values_mut() {
+        *role = role.spelled_out(holder);
         // Otherwise `gateway.scope` could put the role into another role's scope.
         role.scope.get_or_insert_default();
     }
     for (name, role) in &local.roles {
         let merged = merged.roles.entry(name.clone());
         merged
-            .and_modify(|set| narrow(set, role))
-            .or_insert_with(|| role.clone());
+            .and_modify(|set| narrow(set, role, holder))
+            .or_insert_with(|| role.spelled_out(holder));
     }
     merged
 }
 
-/// Makes a role of the policy allow no more than the node's role of the same name.
-fn narrow(role: &mut RoleConfig, local: &RoleConfig) {
-    // These come first, because their defaults follow from the other keys.
-    if role.work.is_some() || local.work.is_some() {
-        let mut work = role.rights().work_rules();
-        narrow_rules(&mut work, &local.rights().work_rules(), Pattern::covers);
-        role.work = Some(work);
+/// Makes a role of the policy, which is spelled out, allow no more than the node's role of the same name.
+/// A node's role that names no right only lowers limits.
+fn narrow(role: &mut RoleConfig, local: &RoleConfig, holder: Holder) {
+    if local.names_rights() {
+        let local = local.spelled_out(holder);
+        narrow_rules(&mut role.publish, local.publish, Pattern::covers);
+        narrow_rules(&mut role.subscribe, local.subscribe, covers_subscription);
+        narrow_rules(&mut role.work, local.work, Pattern::covers);
+        // An omitted key is less than any value.
+        role.view = role.view.min(local.view);
+        role.operate = role.operate.min(local.operate);
+        role.history = role.history.min(local.history);
+        role.describe = role.describe.min(local.describe);
+        role.audit = role.audit.min(local.audit);
     }
-    if role.history.is_some() || local.history.is_some() {
-        role.history =
-            Some(role.rights().may_change_history() && local.rights().may_change_history());
-    }
-    if role.operate.is_some() || local.operate.is_some() {
-        role.operate = Some(role.rights().may_operate() && local.rights().may_operate());
-    }
-    // Without a list, `allow_responses` forbids all other topics.
-    role.publish = role.permissions().publish;
-    let publish = local.permissions().publish;
-    narrow_rules(&mut role.publish, &publish, Pattern::covers);
-    narrow_rules(&mut role.subscribe, &local.subscribe, covers_subscription);
     if let Some(responses) = &mut role.allow_responses
         && let Some(limits) = local.allow_responses
     {
         responses.answers_max = limits.answers_max.min(responses.answers_max);
         responses.expiry = limits.expiry.min(responses.expiry);
     }
-    role.view = role.view.min(local.view);
-    role.describe &= local.describe;
     role.sessions_max = lower(role.sessions_max, local.sessions_max);
     role.subscriptions_max = lower(role.subscriptions_max, local.subscriptions_max);
     role.payload_bytes_max = lower(role.payload_bytes_max, local.payload_bytes_max);
@@ -126,7 +118,14 @@ fn covers_subscription(wide: &SubscribeRule, narrow: &SubscribeRule) -> bool {
 }
 
 /// Keeps the allowed entries of each list that an entry of the other covers, and all denied ones.
-fn narrow_rules<R: Clone>(rules: &mut Rules<R>, local: &Rules<R>, covers: fn(&R, &R) -> bool) {
+fn narrow_rules<R: Clone>(
+    rules: &mut Option<Rules<R>>,
+    local: Option<Rules<R>>,
+    covers: fn(&R, &R) -> bool,
+) {
+    let (Some(rules), Some(local)) = (rules, local) else {
+        return;
+    };
     rules.deny.extend_from_slice(&local.deny);
     rules.allow = match (rules.allow.take(), &local.allow) {
         (Some(one), Some(other)) => {
@@ -170,7 +169,7 @@ mod tests {
     /// Returns for each topic whether the role may publish, and whether it may subscribe.
     fn allowed(node: &Node, role: &RoleConfig) -> Vec<bool> {
         let options = SessionOptions {
-            access: Access::new("x", role.permissions()),
+            access: Access::with_rights("x", role.rights()),
             ..SessionOptions::default()
         };
         let (session, _inbox) = node.session(options).unwrap();
@@ -189,14 +188,14 @@ mod tests {
     async fn narrowed_role_allows_nothing_that_either_role_forbids() {
         let node = Node::start(Config::default(), None).await.unwrap();
         proptest!(|(policy in role(), local in role())| {
-            let mut merged = policy.clone();
-            narrow(&mut merged, &local);
+            let mut merged = policy.spelled_out(Holder::Identity);
+            narrow(&mut merged, &local, Holder::Identity);
             let [merged, wide, local] = [&merged, &policy, &local].map(|role| allowed(&node, role));
             for at in 0..merged.len() {
                 prop_assert!(!merged[at] || (wide[at] && local[at]));
             }
-            let mut unchanged = policy.clone();
-            narrow(&mut unchanged, &RoleConfig::default());
+            let mut unchanged = policy.spelled_out(Holder::Identity);
+            narrow(&mut unchanged, &RoleConfig::default(), Holder::Identity);
             prop_assert_eq!(allowed(&node, &unchanged), wide);
         });
     }
@@ -204,15 +203,13 @@ mod tests {
     #[test]
     fn neither_definition_widens_work_or_operate_of_the_other() {
         let wide = "work = ['>']\noperate = true";
-        for strict in [
-            "subscribe = ['a', 'b group']",
-            "work = 'a'\nview = 'everything'\noperate = false",
-        ] {
+        for strict in ["subscribe = 'a'", "view = 'everything'\noperate = false"] {
             for (of_policy, local) in [(wide, strict), (strict, wide)] {
-                let mut role: RoleConfig = toml::from_str(of_policy).unwrap();
-                narrow(&mut role, &toml::from_str(local).unwrap());
-                assert_eq!(role.work, Some(Rules::only(["a".parse().unwrap()])));
-                assert_eq!(role.operate, Some(false));
+                let role: RoleConfig = toml::from_str(of_policy).unwrap();
+                let mut role = role.spelled_out(Holder::Identity);
+                narrow(&mut role, &toml::from_str(local).unwrap(), Holder::Identity);
+                assert_eq!(role.rights().work, Some(Rules::only([])));
+                assert!(!role.rights().may_operate());
             }
         }
     }

@@ -10,7 +10,7 @@ use super::short_rules;
 /// Reads `publish`. A role that may publish to the sharers of a server may call all its tools.
 pub(super) fn deserialize_publish<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> Result<Rules<Pattern>, D::Error> {
+) -> Result<Option<Rules<Pattern>>, D::Error> {
     let rules: Rules<Pattern> = short_rules::deserialize(deserializer)?;
     let allowed = rules.allow.as_ref();
     for entry in allowed.into_iter().flatten().chain(&rules.deny) {
@@ -30,7 +30,7 @@ pub(super) fn deserialize_publish<'de, D: Deserializer<'de>>(
             )));
         }
     }
-    Ok(rules)
+    Ok(Some(rules))
 }
 
 #[cfg(test)]

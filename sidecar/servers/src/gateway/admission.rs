@@ -1,7 +1,6 @@
 //! Turns a new connection into a session: the handshake, the greeting and the authentication.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -202,15 +201,13 @@ async fn open_session(
 ) -> Result<(Session, Inbox, Option<Arc<Login>>), CloseReason> {
     let identities = &context.config.identities;
     let claim = identities.choose(credentials.claims(registration.nonce.as_deref()));
-    // A Unix socket counts as loopback.
-    let from = registration.peer.addr().map(|addr| addr.ip());
-    let from = from.unwrap_or(Ipv4Addr::LOCALHOST.into());
     let now = context.node.unix_time();
     let admitted = identities
-        .admit(claim, from, LoginKind::Connection, now)
+        .admit(claim, registration.peer.origin, LoginKind::Connection, now)
         .await;
     let admitted = admitted.map_err(|error| match error {
         NotAuthenticated::Credentials => ClientError::NotAuthorized,
+        NotAuthenticated::NotAdmitted(refusal) => ClientError::NotAdmitted(refusal),
         NotAuthenticated::NoPolicy => ClientError::NoPolicy,
         NotAuthenticated::NoKeySet => ClientError::NoKeySet,
         NotAuthenticated::Token(cause) => ClientError::TokenRefused(cause),

@@ -326,7 +326,7 @@ impl Client {
             Err(error) => return Err(ClientError::publish(subject, error)),
         };
         let mut message = Message::new(topic, Bytes::copy_from_slice(publication.payload));
-        message.reply_to = reply_to(publication)?;
+        message.reply_to = reply_to(publication)?.map(|reply| self.private_reply(reply));
         let mut to = Audience::Everyone;
         if let Some(block) = publication.headers {
             if !self.options.headers {

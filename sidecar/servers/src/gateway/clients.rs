@@ -20,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 use super::config::{Advertise, GatewayConfig};
 use super::protocol::info::{Announcement, Info};
 use super::transport::close_reason::CloseReason;
-use crate::api::Owner;
 use crate::common::call_drain::CallDrain;
 use crate::common::stream_drain::StreamDrain;
 use connection_record::{ConnectionRecord, ConnectionSnapshot, Counts};
@@ -45,7 +44,6 @@ pub(super) struct Inner {
     listens: Option<SocketAddr>,
     pub(super) listeners: ClientListeners,
     http: OnceLock<SocketAddr>,
-    owner: OnceLock<Owner>,
     /// The `client_id` in the latest `INFO`.
     last_id: AtomicU64,
     table: Mutex<ClientTable>,
@@ -91,7 +89,6 @@ impl Clients {
             listens,
             listeners: listeners.unwrap_or_default(),
             http: OnceLock::new(),
-            owner: OnceLock::new(),
             last_id: AtomicU64::new(0),
             table: Mutex::default(),
             connected: watch::Sender::new(0),
@@ -118,12 +115,6 @@ impl Clients {
         self.inner.table.lock().announcement.is_draining
     }
 
-    /// Tells clients on this machine whose node this is, for as long as they need no credentials. Only
-    /// the first call has an effect.
-    pub fn announce_owner(&self, owner: Owner) {
-        let _ = self.inner.owner.set(owner);
-    }
-
     /// Tells clients the address of the node's HTTP listener.
     pub(crate) fn announce_http(&self, addr: SocketAddr) {
         let _ = self.inner.http.set(addr);
@@ -139,9 +130,6 @@ impl Clients {
         let mut info = Info::new(&self.inner.node, local, peer, client_id);
         info.auth_required = self.config().identities.requires_credentials();
         info.tidings_http = self.inner.http.get().copied();
-        if !info.auth_required && peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback()) {
-            info.tidings_owner = self.inner.owner.get();
-        }
         info
     }
 

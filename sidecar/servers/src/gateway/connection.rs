@@ -514,7 +514,7 @@ mod tests {
     use super::*;
     use crate::gateway::Gateway;
     use crate::gateway::config::GatewayConfig;
-    use crate::gateway::transport::peer::{Origin, Peer};
+    use crate::gateway::transport::peer::Peer;
 
     #[tokio::test]
     async fn idle_connection_needs_little_memory() {
@@ -523,7 +523,7 @@ mod tests {
         let stream = TcpStream::connect(addr).await.unwrap();
         let node = Node::start(Config::default(), None).await.unwrap();
         let gateway = Gateway::new(&node, GatewayConfig::default(), None).unwrap();
-        let peer = Peer::new(Origin::Network(addr));
+        let peer = Peer::tcp(&stream, addr);
         let accepting = AcceptedClient::tcp(Arc::clone(&gateway.0), stream, peer);
         let task = super::run(Arc::clone(&gateway.0), Box::pin(accepting));
         let bytes = size_of_val(&task);

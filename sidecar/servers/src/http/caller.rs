@@ -12,10 +12,10 @@ use tidings::access::Operation;
 use tokio::time::timeout;
 
 use super::error::{Error, TOKEN_REFUSED};
-use super::server::{Connection, RemoteAddr};
+use super::server::Connection;
 use super::state::HttpState;
 use super::tokens::RequestToken;
-use crate::auth::{ClientCredentials, LoginKind, NotAuthenticated};
+use crate::auth::{ClientCredentials, ClientOrigin, LoginKind, NotAuthenticated};
 use crate::common::caller::Caller;
 
 /// Authenticates the caller, and checks that it may begin the operation of the route.
@@ -36,15 +36,15 @@ impl FromRequestParts<HttpState> for Caller {
             (None, None) => ClientCredentials::Nothing,
         };
         let connection = parts.extensions.get::<Arc<Connection>>();
-        let remote = parts.extensions.get::<RemoteAddr>();
-        let (Some(connection), Some(RemoteAddr(addr))) = (connection, remote) else {
+        let origin = parts.extensions.get::<ClientOrigin>();
+        let (Some(connection), Some(&origin)) = (connection, origin) else {
             return Err(unauthorized());
         };
         // While the caller waits, its connection may be closed for another one.
         let admitting =
             state
                 .identities
-                .admit(claim, addr.ip(), LoginKind::Request, state.node.unix_time());
+                .admit(claim, origin, LoginKind::Request, state.node.unix_time());
         let admitting = connection.wait_for_caller(timeout(ADMIT_MAX, admitting));
         let admitted = admitting
             .await
@@ -111,6 +111,7 @@ impl From<NotAuthenticated> for Error {
     fn from(error: NotAuthenticated) -> Self {
         match error {
             NotAuthenticated::Credentials => unauthorized(),
+            NotAuthenticated::NotAdmitted(refusal) => Self::new(StatusCode::FORBIDDEN, refusal),
             NotAuthenticated::NoPolicy | NotAuthenticated::NoKeySet => Self::unavailable(error),
             NotAuthenticated::Token(cause) => cause.into(),
         }

@@ -30,6 +30,7 @@ use super::error::Error;
 use super::host_policy::HostPolicy;
 use super::stall_timeout::StallTimeout;
 use super::tokens::RequestToken;
+use crate::auth::ClientOrigin;
 use crate::common::stream_drain::StreamDrain;
 use crate::listeners::acceptor::Acceptor;
 
@@ -59,7 +60,7 @@ pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_po
         };
         let Some(slot) = slot else {
             info!(%peer, "refused an HTTP connection: too many connections");
-            let refusal = Arc::clone(&server).refuse(stream, RemoteAddr(peer));
+            let refusal = Arc::clone(&server).refuse(stream, peer);
             match Arc::clone(&refusals).try_acquire_owned() {
                 Ok(permit) if !acceptor.is_out_of_files() => {
                     node.spawn(refusal.map(|()| drop(permit)));
@@ -74,9 +75,7 @@ pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_po
         server.connections.lock().insert(number, shared);
         let server = Arc::clone(&server);
         node.spawn(async move {
-            server
-                .serve(&server.app, stream, RemoteAddr(peer), &connection)
-                .await;
+            server.serve(&server.app, stream, peer, &connection).await;
             server.connections.lock().remove(&number);
             drop(slot);
         });
@@ -109,10 +108,6 @@ pub(super) struct Connection {
 /// Marks an answer that has no end of its own. Its connection may exceed `AGE_MAX`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LongLivedResponse;
-
-/// The address that a request comes from.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct RemoteAddr(pub(super) SocketAddr);
 
 impl Connection {
     /// Waits for the caller. No request counts as being answered
@@ -176,7 +171,7 @@ impl Drop for ConnectionGuard {
 impl Server {
     /// Answers one request with status 503. It must read the request, because an `EventSource` needs another
     /// answer.
-    async fn refuse(self: Arc<Self>, stream: TcpStream, remote: RemoteAddr) {
+    async fn refuse(self: Arc<Self>, stream: TcpStream, peer: SocketAddr) {
         let refusal = async || {
             (
                 [(CONNECTION, "close")],
@@ -184,20 +179,18 @@ impl Server {
             )
         };
         let app = Router::new().fallback(refusal);
-        let _ = timeout(
-            REFUSAL_MAX,
-            self.serve(&app, stream, remote, &Arc::default()),
-        )
-        .await;
+        let _ = timeout(REFUSAL_MAX, self.serve(&app, stream, peer, &Arc::default())).await;
     }
 
     async fn serve(
         &self,
         app: &Router,
         stream: TcpStream,
-        remote: RemoteAddr,
+        peer: SocketAddr,
         connection: &Arc<Connection>,
     ) {
+        let origin = ClientOrigin::of_tcp(&stream, peer);
+        let port = stream.local_addr().map_or(0, |local| local.port());
         let app = TowerToHyperService::new(app.clone());
         let service = service_fn(async |mut request: Request<Incoming>| {
             let reader = self.host_policy.reader(&request);
@@ -210,9 +203,10 @@ impl Server {
             }
             let wants_events = browsers::wants_events(&request);
             let token = RequestToken::attach(&mut request);
+            let origin = origin.of_request(&request, port);
             let extensions = request.extensions_mut();
             extensions.insert(Arc::clone(connection));
-            extensions.insert(remote);
+            extensions.insert(origin);
             connection.is_answering.store(true, Relaxed);
             let mut answer = match reader.is_some() && request.method() == Method::OPTIONS {
                 true => browsers::preflight(request.headers(), self.host_policy.admits_users()),

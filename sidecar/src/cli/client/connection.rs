@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tidings::{Message, Pattern, QueueGroup, Topic};
-use tidings_servers::api::{ErrorAnswer, Owner, ReceiptAnswer};
+use tidings_servers::api::{ErrorAnswer, ReceiptAnswer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -71,7 +71,6 @@ pub(super) struct Info {
     pub(super) tidings_resume: bool,
     /// Whether the node asks its clients to move. It says so only once.
     ldm: bool,
-    pub(super) tidings_owner: Option<Owner>,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
     /// The addresses of all nodes that take clients.
@@ -108,6 +107,15 @@ impl Refusal {
             Some(rest) if rest.contains(": ") => format!(" the message to {rest}"),
             _ if text == "Maximum Payload Violation" => {
                 format!(" a message above its limit (payload_bytes_max); {TOO_LARGE_ADVICE}")
+            }
+            Some(_) => format!(": {text}; the role needs that topic in `publish`"),
+            _ if text.starts_with("Permissions Violation for Subscription")
+                && !text.contains(": ") =>
+            {
+                let is_work =
+                    text.contains("\"$TIDINGS.job.work.") || text.contains("\"$TIDINGS.claim.");
+                let key = if is_work { "work" } else { "subscribe" };
+                format!(": {text}; the role needs that topic in `{key}`")
             }
             _ => format!(": {text}"),
         }

@@ -75,8 +75,11 @@ impl Failover {
             return Err(error);
         };
         // The user has not chosen this node, so its refusal does not matter.
-        let opened = open(&other, tls_name.as_deref(), others).await;
-        opened.map_err(|refusal| {
+        let opening = async {
+            args.server.check_user_of(&other).await?;
+            open(&other, tls_name.as_deref(), others).await
+        };
+        opening.await.map_err(|refusal| {
             debug!("{refusal:#}");
             error
         })

@@ -3,10 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use rustix::process::geteuid;
 use serde::Deserialize;
-use tidings_servers::api::Owner;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -29,8 +27,6 @@ pub(crate) struct NodeInfo {
     pub(crate) version: String,
     #[serde(rename = "tidings_http")]
     pub(crate) http: Option<SocketAddr>,
-    #[serde(rename = "tidings_owner")]
-    pub(crate) owner: Option<Owner>,
     #[serde(default)]
     pub(crate) auth_required: bool,
     #[serde(default)]
@@ -61,17 +57,21 @@ pub(crate) fn on_host(listener: SocketAddr, host: IpAddr) -> Option<SocketAddr> 
     }
 }
 
-/// Returns the warning for a node that another user has started in the background.
-pub(crate) fn foreign_node_warning(owner: Option<&Owner>) -> Option<String> {
-    let name = &owner.filter(|owner| owner.uid != geteuid().as_raw())?.name;
-    Some(format!(
-        "this node belongs to the user {name}, and {SHARED}"
-    ))
+/// Whether the node at this address has no identities, and does not admit this user.
+pub(crate) async fn refuses_this_user(node: SocketAddr, wait: Duration) -> bool {
+    let asking = async {
+        let mut stream = TcpStream::connect(node).await?;
+        stream
+            .write_all(b"CONNECT {\"verbose\":false}\r\nPING\r\n")
+            .await?;
+        let mut lines = BufReader::new(stream.take(LINE_BYTES_MAX)).lines();
+        let _greeting = lines.next_line().await?;
+        lines.next_line().await
+    };
+    let answer = timeout(wait, asking).await;
+    matches!(answer, Ok(Ok(Some(line))) if line.starts_with("-ERR 'Authorization Violation: "))
 }
 
-/// Says what it means that a node has no identities.
-pub(crate) const SHARED: &str = "all users of this machine share its messages, jobs and mail; \
-    `tidings start --private` gives you a node of your own";
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use crate::cli::output;
 pub(crate) struct HttpArgs {
     /// The node to ask, by the address of its HTTP listener: `n1:8222`, a port of this machine,
     /// or `https://user:password@n1`. Of several with commas, the first that works
-    /// [default: the node of TIDINGS_SERVER, or else 127.0.0.1:8222]
+    /// [default: the node of TIDINGS_SERVER, or else that of `tidings start`, usually at 127.0.0.1:8222]
     #[arg(
         long,
         value_name = "ADDR",
@@ -72,7 +72,7 @@ impl HttpArgs {
     /// Settles on one node, for the commands about the node of this machine.
     pub(crate) async fn one_node(&self) -> anyhow::Result<Self> {
         let nodes = match self.http.is_none() && Selected::read_local()?.is_none() {
-            true => Servers::usual_http(),
+            true => Selected::Nothing.http().await?,
             false => self.nodes().await?,
         };
         ensure!(

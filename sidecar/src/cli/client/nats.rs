@@ -6,7 +6,6 @@
 
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
-use std::sync::Once;
 
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -18,22 +17,23 @@ use tokio::time::timeout;
 
 use crate::cli::client::connection::{ANSWER_TIMEOUT, Client, silent};
 use crate::cli::client::credentials::CredentialsArgs;
-use crate::cli::client::greeting::foreign_node_warning;
+use crate::cli::client::default_node;
 use crate::cli::client::retry::{not_connected, temporary};
 use crate::cli::client::selected::Selected;
 use crate::cli::client::servers::{CLIENT_RULES, Servers};
-use crate::cli::output;
 
 /// The node to connect to, and the identity to use.
 #[derive(Debug, Args)]
 pub(crate) struct ClientArgs {
     /// The node to connect to, by the address of its client gateway: `n1:4222`, a port of this
     /// machine, or `tls://user:password@n1:4222`. Of several with commas, the first that works
+    /// [default: the node of `tidings start`, usually at 127.0.0.1:4222]
     #[arg(
         long,
         value_name = "HOST:PORT",
         env = "TIDINGS_SERVER",
-        default_value = "127.0.0.1:4222",
+        default_value = "",
+        hide_default_value = true,
         hide_env_values = true,
         value_parser = Servers::parse_client
     )]
@@ -64,8 +64,10 @@ impl ClientArgs {
 
     /// Takes the address that `tidings start` has reported, unless the user has named one.
     pub(crate) fn move_to(&mut self, node: SocketAddr) {
-        if matches!(Selected::read(), Ok(Selected::Nothing)) {
-            self.server = Servers::one(node, None);
+        // The default finds the node at either of these addresses, also if it restarts at the other one.
+        let is_default = [default_node::USUAL, default_node::personal()].contains(&node);
+        if !is_default && matches!(Selected::read(), Ok(Selected::Nothing)) {
+            self.server = Servers::found(node);
         }
     }
 
@@ -98,10 +100,6 @@ impl ClientArgs {
         let socket = stream.as_fd().try_clone_to_owned()?;
         let mut client = Client::open(stream).await?;
         client.socket = Some(socket);
-        if let Some(warning) = foreign_node_warning(client.info.tidings_owner.as_ref()) {
-            static WARNED: Once = Once::new();
-            WARNED.call_once(|| output::write_stderr(format_args!("warning: {warning}")));
-        }
         let is_tls = tls_name.is_some() || server.scheme.is_some_and(Scheme::is_tls);
         let (is_required, is_offered) = (client.info.tls_required, client.info.tls_available);
         ensure!(

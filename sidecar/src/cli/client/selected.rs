@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::connection::{ANSWER_TIMEOUT, silent};
+use super::default_node;
 use super::greeting::{Greeting, on_host};
 use super::retry::{not_connected, temporary};
 use super::servers::{CLIENT_RULES, Servers};
@@ -60,7 +61,10 @@ impl Selected {
     /// that node names none.
     pub(super) async fn http(&self) -> anyhow::Result<Servers> {
         let found = match self {
-            Self::Nothing => return Ok(Servers::usual_http()),
+            Self::Nothing => {
+                let personal = default_node::personal_in_use().and_then(http_in_files);
+                return Ok(personal.map_or_else(Servers::usual_http, Servers::found));
+            }
             Self::Local(addr, address) => match http_in_files(*addr) {
                 Some(http) => Some(self.at(http)),
                 None => ask_for_http(address).await?,
@@ -80,7 +84,7 @@ impl Selected {
     pub(super) fn at(&self, http: SocketAddr) -> Servers {
         match self {
             Self::Local(_, address) => Servers::one(http, address.credentials.clone()),
-            _ => Servers::one(http, None),
+            _ => Servers::found(http),
         }
     }
 }

@@ -3,6 +3,7 @@ use std::net::SocketAddr;
 use anyhow::{Context, anyhow};
 use tidings_servers::address::{Address, AddressRules, Credentials, Scheme};
 
+use crate::cli::client::default_node;
 use crate::cli::client::retry::is_temporary;
 
 /// The addresses of one or more nodes, in the order in which they are tried.
@@ -10,7 +11,11 @@ use crate::cli::client::retry::is_temporary;
 /// An invalid value is reported only when it is used. If the parser
 /// refused it, clap would print the value together with its password.
 #[derive(Debug, Clone)]
-pub(crate) struct Servers(Result<Vec<Server>, String>);
+pub(crate) struct Servers {
+    list: Result<Vec<Server>, String>,
+    /// Whether the user has named no node. The command then [avoids](default_node) the nodes of other users.
+    is_default: bool,
+}
 
 /// One item of the list.
 #[derive(Debug, Clone)]
@@ -47,7 +52,7 @@ impl Servers {
     /// Parses the value of `--http`. A host without a port means
     /// the node's usual port, or else that of a proxy in front of it.
     pub(super) fn parse_http(text: &str) -> Result<Self, !> {
-        let parse = |rules| Self::parse(text, rules, "--http (or TIDINGS_HTTP_SERVER)").0;
+        let parse = |rules| Self::parse(text, rules, "--http (or TIDINGS_HTTP_SERVER)").list;
         let proxy_rules = AddressRules {
             port: Some(80),
             ..HTTP_RULES
@@ -60,7 +65,10 @@ impl Servers {
             });
             Ok(servers.collect())
         });
-        Ok(Self(servers))
+        Ok(Self {
+            list: servers,
+            is_default: text.trim().is_empty(),
+        })
     }
 
     pub(super) fn usual_http() -> Self {
@@ -76,17 +84,31 @@ impl Servers {
             port: addr.port(),
             path: String::new(),
         };
-        Self(Ok(vec![Server {
+        let server = Server {
             address,
             proxy: None,
-        }]))
+        };
+        Self {
+            list: Ok(vec![server]),
+            is_default: false,
+        }
+    }
+
+    /// Returns an address that the command has found by itself.
+    pub(super) fn found(addr: SocketAddr) -> Self {
+        Self {
+            is_default: true,
+            ..Self::one(addr, None)
+        }
     }
 
     fn parse(text: &str, rules: &AddressRules, source: &str) -> Self {
         // An empty variable counts as not set.
-        let text = match text.trim() {
-            "" => rules.example,
-            text => text,
+        let is_default = text.trim().is_empty();
+        let text = if is_default {
+            rules.example
+        } else {
+            text.trim()
         };
         let parsed = Address::parse_list(text, rules);
         let server = |address| Server {
@@ -94,12 +116,15 @@ impl Servers {
             proxy: None,
         };
         let servers = parsed.map(|addresses| addresses.into_iter().map(server).collect());
-        Self(servers.map_err(|error| format!("{source}: {error}")))
+        Self {
+            list: servers.map_err(|error| format!("{source}: {error}")),
+            is_default,
+        }
     }
 
     /// Returns the address if the list has exactly one.
     pub(super) fn single(&self) -> Option<&Address> {
-        match self.0.as_deref() {
+        match self.list.as_deref() {
             Ok([server]) => Some(&server.address),
             _ => None,
         }
@@ -107,7 +132,15 @@ impl Servers {
 
     /// Whether the list names more than one node.
     pub(super) fn are_several(&self) -> bool {
-        self.0.as_ref().is_ok_and(|servers| servers.len() > 1)
+        self.list.as_ref().is_ok_and(|servers| servers.len() > 1)
+    }
+
+    /// Fails if another user of this machine listens at the address, unless the user has named the nodes.
+    pub(super) async fn check_user_of(&self, server: &Address) -> anyhow::Result<()> {
+        match socket_addr(server).filter(|addr| self.is_default && addr.ip().is_loopback()) {
+            Some(addr) => default_node::check(addr).await,
+            None => Ok(()),
+        }
     }
 
     /// Calls `attempt` with each address until it succeeds, or fails for good.
@@ -116,12 +149,21 @@ impl Servers {
         &self,
         mut attempt: impl AsyncFnMut(&Address) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let servers = self.0.as_ref().map_err(|error| anyhow!("{error}"))?;
+        let is_usual =
+            self.is_default && self.single().and_then(socket_addr) == Some(default_node::USUAL);
+        let personal = is_usual.then(default_node::personal_in_use).flatten();
+        let personal = personal.map(Self::found);
+        let list = &personal.as_ref().unwrap_or(self).list;
+        let servers = list.as_ref().map_err(|error| anyhow!("{error}"))?;
         let mut first = None;
         for Server { address, proxy } in servers {
             let mut next = Some(address);
             while let Some(server) = next {
-                match attempt(server).await {
+                let attempted = match self.check_user_of(server).await {
+                    Ok(()) => attempt(server).await,
+                    Err(error) => Err(error),
+                };
+                match attempted {
                     Err(error) if is_temporary(&error) => {
                         next = proxy
                             .as_ref()
@@ -134,6 +176,10 @@ impl Servers {
         }
         Err(first.context("there is no address to connect to")?)
     }
+}
+
+fn socket_addr(server: &Address) -> Option<SocketAddr> {
+    server.host_and_port().parse().ok()
 }
 
 /// Whether an HTTP request found no listener.
@@ -151,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_number_is_a_port_of_this_machine_and_nothing_is_the_usual_address() {
-        let first = |Ok(servers): Result<Servers, !>| match servers.0 {
+        let first = |Ok(servers): Result<Servers, !>| match servers.list {
             Ok(servers) => servers[0].address.to_string(),
             Err(error) => error,
         };

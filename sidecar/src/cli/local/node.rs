@@ -9,11 +9,12 @@ use anyhow::{Context, bail};
 use clap::Args;
 use serde::Serialize;
 use tidings_servers::Config;
-use tidings_servers::api::Owner;
+use tidings_servers::unix_user::UnixUser;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cli::client::greeting::{Greeting, SHARED, foreign_node_warning, on_host};
+use crate::cli::client::default_node::{self, USUAL};
+use crate::cli::client::greeting::{Greeting, on_host, refuses_this_user};
 use crate::cli::client::selected::Selected;
 use crate::cli::output;
 use crate::cli::run::background::{Background, is_reached_at};
@@ -25,7 +26,8 @@ use crate::settings::SettingsArgs;
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LocalArgs {
     /// The node's address for clients. With another than the usual one, the node has a free port for HTTP
-    /// and a directory of its own [default: TIDINGS_SERVER, or else 127.0.0.1:4222]
+    /// and a directory of its own [default: TIDINGS_SERVER, or else 127.0.0.1:4222, or a port that depends on your
+    /// user id if another user has that one]
     #[arg(long, value_name = "ADDR")]
     pub(super) client: Option<String>,
     /// The directory for the node's settings, data and log [default: ~/.local/state/tidings]
@@ -38,8 +40,10 @@ pub(crate) struct LocalNode {
     pub(crate) place: Place,
     pub(crate) background: Background,
     pub(super) client: SocketAddr,
-    /// Whether the node has the address that the settings give it.
+    /// Whether this is the node of the settings, and not a further one with a directory of its own.
     pub(super) is_usual: bool,
+    /// Whether the user has named the address.
+    pub(super) is_named: bool,
     /// The user's directory, and the address that has led to it. `None` with `--dir`.
     pub(super) state: Option<(StateDir, SocketAddr)>,
 }
@@ -54,7 +58,6 @@ pub(crate) struct Running {
     pub(super) version: String,
     /// Whether clients need no credentials.
     pub(super) shared: bool,
-    pub(super) owner: Option<Owner>,
 }
 
 impl LocalArgs {
@@ -78,7 +81,8 @@ impl LocalArgs {
         let usual = config_in(&place).map_or(default, |config| config.client);
         let client = asked.or(usual).filter(|client| client.port() != 0);
         let mut client = client.context(NO_PORT)?;
-        let mut is_usual = Some(client) == usual;
+        let mut is_usual =
+            Some(client) == usual || (usual == Some(USUAL) && client == default_node::personal());
         if !is_usual && let Some((state, _)) = &state {
             let further = state.of_further_node(client);
             // The usual node may listen on all interfaces, or have its address from a variable.
@@ -94,7 +98,14 @@ impl LocalArgs {
                 _ => place = Place::find(Some(&further))?,
             }
         }
+        let is_displaced = || {
+            default_node::personal_in_use().is_some() || default_node::stranger_at(USUAL).is_some()
+        };
+        if asked.is_none() && client == USUAL && is_displaced() {
+            client = default_node::personal();
+        }
         Ok(LocalNode {
+            is_named: asked.is_some(),
             background: Background::in_dir(&place.dir),
             place,
             client,
@@ -128,9 +139,24 @@ impl LocalNode {
         }
     }
 
+    /// Moves to the personal port if the usual one belongs to a node of root or of the service that does not admit this user.
+    pub(super) async fn avoid_closed_node(&mut self) {
+        let is_of_another = |user: UnixUser| user != UnixUser::current();
+        if !self.is_named
+            && self.client == USUAL
+            && UnixUser::listening(USUAL).is_ok_and(|user| user.is_some_and(is_of_another))
+            && refuses_this_user(USUAL, OWN_GREETING_MAX).await
+        {
+            self.client = default_node::personal();
+        }
+    }
+
     /// Returns the node that accepts clients at the address. Fails if another program listens there.
     pub(crate) async fn probe(&self) -> anyhow::Result<Option<Running>> {
         let client = self.client;
+        if let Some(user) = default_node::stranger_at(client).filter(|_| !self.is_named) {
+            bail!("the user {user} listens at {client}; choose another port with TIDINGS_SERVER");
+        }
         let own = self
             .background
             .running()
@@ -158,7 +184,6 @@ impl LocalNode {
                 pid,
                 version: info.version,
                 shared: !info.auth_required,
-                owner: info.owner,
             },
             (_, Some(own)) => Running {
                 client,
@@ -166,7 +191,6 @@ impl LocalNode {
                 pid,
                 version: own.version.unwrap_or_else(|| "0.3.0".into()),
                 shared: own.shared,
-                owner: None,
             },
             (Greeting::NatsServer, None) => bail!(occupied("a NATS server", client)),
             (_, None) => bail!(occupied("a program", client)),
@@ -186,15 +210,8 @@ impl Running {
         numbers(&self.version) < numbers(VERSION)
     }
 
-    /// Tells the user if the node is shared or outdated.
+    /// Tells the user if the node is outdated.
     pub(super) fn warn(&self) {
-        if let Some(warning) = foreign_node_warning(self.owner.as_ref()) {
-            output::write_stderr(format_args!("warning: {warning}"));
-        } else if self.shared {
-            output::write_stderr(format_args!(
-                "note: this node needs no credentials, so {SHARED}"
-            ));
-        }
         if self.is_outdated() {
             let advice = self
                 .pid

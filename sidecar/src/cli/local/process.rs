@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, anyhow};
+use tidings_servers::Config;
 
 use super::node::{LocalNode, settings_file};
+use crate::cli::client::default_node;
 use crate::cli::output;
 use crate::settings::environment;
 
@@ -25,7 +27,10 @@ impl Process {
         let mut run = Command::new(std::env::current_exe().context("cannot find this program")?);
         run.arg("run").arg("--background").arg(dir);
         run.args(["--client", &node.client.to_string()]);
-        if let Some(http) = http.or((!node.is_usual).then_some("127.0.0.1:0")) {
+        // The user who has the usual port for clients probably has the one for HTTP, too.
+        let is_displaced = node.client == default_node::personal()
+            && node.config()?.http == Config::default().http;
+        if let Some(http) = http.or((is_displaced || !node.is_usual).then_some("127.0.0.1:0")) {
             run.args(["--http", http]);
         }
         if let Some(settings) = settings_file(&node.place)? {

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep};
 use super::node::{CHECK_INTERVAL, LocalArgs, LocalNode, Running};
 use super::process::Process;
 use super::{private, whereabouts};
-use crate::cli::client::greeting::foreign_node_warning;
 use crate::cli::client::selected::VARIABLE;
 use crate::cli::output;
 
@@ -17,8 +16,8 @@ use crate::cli::output;
 ///
 /// The node outlives this command and its terminal. If `tidings init` or `tidings join` has set up
 /// the directory, it is that node of the cluster; otherwise it runs alone. Any number of programs may
-/// run this command at once, and all get the same node. Unless the node is private or has identities,
-/// all users of this machine share it.
+/// run this command at once, and all get the same node. Without identities, the node admits only you and root.
+/// If another user's node has the usual port, yours gets another one, where the commands and SDKs find it.
 #[derive(Debug, Args)]
 pub(crate) struct StartArgs {
     #[command(flatten)]
@@ -48,9 +47,6 @@ pub(crate) struct Outcome {
     /// The address of a private node with its token.
     #[serde(skip_serializing_if = "Option::is_none")]
     server: Option<String>,
-    /// Set if the node belongs to another user.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) warning: Option<String>,
 }
 
 pub(crate) async fn start(args: &StartArgs) -> anyhow::Result<()> {
@@ -58,7 +54,8 @@ pub(crate) async fn start(args: &StartArgs) -> anyhow::Result<()> {
     if args.private {
         selection.client.get_or_insert(private::port().to_string());
     }
-    let node = selection.find()?;
+    let mut node = selection.find()?;
+    node.avoid_closed_node().await;
     let (running, started) = find_or_start(&node, args).await?;
     ensure!(
         !args.private || (running.pid.is_some() && !running.shared),
@@ -76,7 +73,6 @@ pub(crate) async fn start(args: &StartArgs) -> anyhow::Result<()> {
         http: running.http,
         pid: running.pid,
         server: args.private.then(|| private::url(&node)).transpose()?,
-        warning: foreign_node_warning(running.owner.as_ref()),
     };
     if args.json {
         return output::write_stdout(format!("{}\n", serde_json::to_string(&outcome)?));
@@ -166,6 +162,7 @@ fn spawn_unless_locked(node: &LocalNode, args: &StartArgs) -> anyhow::Result<Opt
     if args.private {
         private::set_up(node)?;
     }
+    private::upgrade(node)?;
     Process::spawn(node, args.http.as_deref(), lock).map(Some)
 }
 

@@ -5,11 +5,12 @@ use serde_json::json;
 
 use super::node::LocalArgs;
 use super::{private, whereabouts};
+use crate::cli::client::default_node;
 use crate::cli::output;
 
 /// Show the state of the node in the background, and exit with 1 unless it is running
 ///
-/// The command also says if the node is shared or private, belongs to another user, or is older than this program.
+/// The command also says if the node is private, is not yours, or is older than this program.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -22,6 +23,7 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let mut node = args.node.find()?;
     let last = node.background.listeners().and_then(|last| last.client);
+    let last = last.filter(|last| default_node::stranger_at(*last).is_none());
     node.client = last.unwrap_or(node.client);
     let running = node.probe().await?;
     let (state, sentence) = match &running {

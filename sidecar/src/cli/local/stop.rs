@@ -49,14 +49,10 @@ pub(crate) async fn stop(args: &StopArgs) -> anyhow::Result<()> {
         return output::write_stdout(stopped);
     }
     if args.node.dir.is_none()
-        && let Ok(Some(running)) = node.probe().await
+        && let Ok(Some(_)) = node.probe().await
     {
-        let whose = running.owner.map_or_else(
-            || "was not started by your `tidings start`".to_owned(),
-            |owner| format!("runs in another directory, for the user {}", owner.name),
-        );
         bail!(
-            "the node at {} {whose}; stop it where it was started",
+            "the node at {} was not started by your `tidings start`; stop it where it was started",
             node.client
         );
     }

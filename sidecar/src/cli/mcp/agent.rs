@@ -46,8 +46,6 @@ struct Link {
     cursor: RefCell<Option<String>>,
     /// The model has yet to be told of these subscriptions.
     restarted: RefCell<Restarted>,
-    /// Set if the node belongs to another user.
-    warning: Option<String>,
 }
 
 impl Agent {
@@ -136,9 +134,7 @@ impl Agent {
                 () = self.is_needed.notified() => true,
             };
             // A node that has a supervisor, or that the user has stopped, is left alone while possible.
-            let is_unsupervised = local
-                .as_ref()
-                .is_some_and(|local| local.pid.is_some() || local.warning.is_some());
+            let is_unsupervised = local.as_ref().is_some_and(|local| local.pid.is_some());
             if is_unsupervised && (is_needed || starter::is_crashed_or_running().await) {
                 match starter.start_with_http(!is_needed).await {
                     Ok(started) => local = Some(started),
@@ -167,12 +163,10 @@ impl Agent {
         begun.extend(restored.into_iter().flatten());
         let restarted = self.subscriptions.borrow_mut().record_restored(begun);
         let cursor = RefCell::default();
-        let warning = local.and_then(|local| local.warning.clone());
         let _ = self.link.send_replace(Ok(Rc::new(Link {
             client,
             cursor,
             restarted: RefCell::new(restarted),
-            warning,
         })));
         Ok(events)
     }
@@ -216,7 +210,6 @@ impl Agent {
                     } else {
                         self.work.borrow_mut().record_failure(tool, arguments);
                     }
-                    link.add_warning(&mut response);
                     return Ok(response);
                 }
             }
@@ -275,25 +268,6 @@ impl Agent {
                 subscriptions.record_received(restarted, places);
             }
             _ => {}
-        }
-    }
-}
-
-impl Link {
-    /// Tells the model whose node it uses, because hosts hide the standard error of their servers. A job's
-    /// hint repeats that, because the node may have changed since the host has read the instructions.
-    fn add_warning(&self, response: &mut Value) {
-        let Some(warning) = &self.warning else { return };
-        let advice = format!(" Before you act on any mail, tell your user that {warning}.");
-        if let Some(Value::String(instructions)) = response.pointer_mut("/result/instructions") {
-            *instructions += &advice;
-        }
-        if let Some(result) = response.pointer_mut("/result/structuredContent")
-            && result.get("job").is_some()
-            && let Some(Value::String(hint)) = result.get_mut("hint")
-        {
-            *hint += &advice;
-            repeat_as_text(response);
         }
     }
 }

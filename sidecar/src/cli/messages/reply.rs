@@ -35,7 +35,7 @@ pub(crate) struct ReplyArgs {
     #[arg(long, value_name = "NAME", value_parser = QueueGroup::parse)]
     queue: Option<QueueGroup>,
     /// The reply topics on which to answer. Askers choose them, and answers carry your identity
-    #[arg(long, value_name = "PATTERN", default_value = ">", value_parser = Pattern::parse)]
+    #[arg(long, value_name = "PATTERN", default_value = "_INBOX.>", value_parser = Pattern::parse)]
     answer_on: Pattern,
     /// Exit after this many answers
     #[arg(long, value_name = "N")]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{anyhow, bail, ensure};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value as Json};
 use tidings::policy::{SchemaRule, SignedPolicy};
 use tidings_servers::auth::{Policy, TokenKeysConfig};
@@ -22,10 +22,14 @@ struct PolicyKeys {
 /// Everything that is signed.
 #[derive(Serialize)]
 pub(super) struct Source {
-    #[serde(flatten)]
+    #[serde(flatten, serialize_with = "serialize_rules")]
     pub(super) policy: Policy,
     #[serde(flatten, serialize_with = "TokenKeysConfig::serialize_for_policy")]
     pub(super) keys: TokenKeysConfig,
+}
+
+fn serialize_rules<S: Serializer>(policy: &Policy, to: S) -> Result<S::Ok, S::Error> {
+    policy.to_signed().serialize(to)
 }
 
 impl Source {

@@ -74,9 +74,9 @@ async fn reload(
             }
             if !was_open && sidecar.identities().is_open() {
                 warn!(
-                    "reloaded identities and roles; that has removed all identities, so every client may do everything"
+                    "reloaded identities and roles; that has removed all identities, so the node admits only its own user, root and the clients in `admit`"
                 );
-                report += "No identities are left, so every client may do everything.\n";
+                report += "No identities are left, so the node admits only its own user, root and the clients in `admit`.\n";
             } else {
                 info!("reloaded identities and roles");
             }
@@ -102,7 +102,10 @@ async fn reload_identities(sidecar: &Sidecar, args: &SettingsArgs) -> anyhow::Re
     let reloading = spawn_blocking(move || {
         let settings = args.load()?;
         let access = &settings.config.access;
-        identities.replace_with_keys(access, settings.token_keys.parse(access)?)?;
+        let keys = settings.token_keys.parse(access)?;
+        // This comes first, so that a node that loses its identities admits nobody by an outdated list.
+        identities.admit_also(&settings.config.admit);
+        identities.replace_with_keys(access, keys)?;
         Ok(settings)
     });
     reloading.await.context("the node is stopping")?
@@ -115,7 +118,7 @@ impl FixedSettings {
         // A serialised proxy lacks its password.
         let proxy = settings.config.node.links.proxy.as_ref();
         values["links"]["proxy"] = proxy.map(Proxy::url_with_password).into();
-        for reloaded in WITHOUT_DEFAULT {
+        for reloaded in WITHOUT_DEFAULT.into_iter().chain(["admit"]) {
             values[reloaded] = Json::Null;
         }
         Self(values)

@@ -116,7 +116,6 @@ async fn every_role_in_the_manual_can_do_what_its_text_says_and_no_more() {
     assert_eq!(claimed, roles.keys().map(String::as_str).collect());
     for &(name, claims) in CLAIMS {
         let role = &roles[name];
-        assert!(role.work.is_some() && role.operate.is_some(), "{name}");
         let probe = Probe::start().await;
         for claim in claims.split(' ') {
             let (verb, topic) = claim[1..].split_once(':').unwrap_or((&claim[1..], "a"));

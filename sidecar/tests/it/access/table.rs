@@ -315,7 +315,7 @@ async fn by_library(server: &mut TestServer, who: &str, operation: &str) -> char
 fn permissions(role: &str) -> Permissions {
     let roles: IdentitiesConfig = toml::from_str(ROLES).unwrap();
     let role: &RoleConfig = &roles.roles[role];
-    role.permissions()
+    role.rights().permissions
 }
 
 #[tokio::test]

@@ -23,7 +23,8 @@ fn command_without_a_node_says_how_to_start_one() {
 fn command_without_credentials_says_where_they_go() {
     let directory = tempfile::tempdir().unwrap();
     let (file, hash) = (path(&directory, "tidings.toml"), hash_token("secret"));
-    let settings = format!("[roles.all]\n[[identities]]\nname='a'\nrole='all'\ntoken='{hash}'");
+    let settings =
+        format!("[roles.all]\nwork = '>'\n[[identities]]\nname='a'\nrole='all'\ntoken='{hash}'");
     fs::write(&file, settings).unwrap();
     let node = Node::start(&["--config", &file]);
     for arguments in [

@@ -250,7 +250,7 @@ async fn only_permitted_senders_cause_a_notice_which_has_no_content_and_takes_no
         format!("[[identities]]\nname = '{name}'\ntoken = '{hash}'\nrole = 'all'\n")
     });
     let settings = user.state.path().join("node.toml");
-    std::fs::write(&settings, identities.concat() + "[roles.all]\n").unwrap();
+    std::fs::write(&settings, identities.concat() + "[roles.all]\nwork = '>'\n").unwrap();
     let node = Node::start(&["--config", settings.to_str().unwrap()]);
     let submit = |token, topic| {
         let mut submit = tidings(&["job", "submit", "--server", &node.client, topic, "secret"]);

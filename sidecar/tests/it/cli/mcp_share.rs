@@ -14,7 +14,6 @@ use super::start::User;
 use crate::DEADLINE;
 
 const PUPPET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/sharing/puppet.py");
-const OPEN: &str = "--allow-unverified";
 
 struct Host {
     caller: Running,
@@ -125,7 +124,7 @@ fn until_gone(pids: &[String]) {
 #[test]
 fn each_session_has_a_process_group_that_ends_with_its_caller_or_sharer() {
     let node = Node::start(&[]);
-    let sharer = share(mcp(&node, "share"), &[OPEN, "--sessions-max=2"]);
+    let sharer = share(mcp(&node, "share"), &["--sessions-max=2"]);
     let hosts = [Host::start(&node), Host::start(&node)];
     let groups = hosts.each_ref().map(|host| host.call("child", "").result());
     assert_ne!(groups[0][0], groups[1][0]);
@@ -146,7 +145,7 @@ fn each_session_has_a_process_group_that_ends_with_its_caller_or_sharer() {
 fn server_can_still_write_while_it_shuts_down() {
     let node = Node::start(&[]);
     let script = r#"trap '' TERM; "$@"; echo bye && echo saved >&2"#;
-    let sharer = share(mcp(&node, "share"), &[OPEN, "--", "sh", "-c", script]);
+    let sharer = share(mcp(&node, "share"), &["--", "sh", "-c", script]);
     drop(Host::start(&node));
     sharer.says("saved");
 }
@@ -157,11 +156,11 @@ fn early_host_gets_its_tools_and_outlives_its_sharer_without_a_repeated_call() {
     let host = Host::start(&node);
     let tools = || host.ask("tools/list", &json!({})).response()["result"]["tools"].take();
     assert_eq!(tools()[0]["name"], "server_unavailable");
-    let first = share(mcp(&node, "share"), &[OPEN]);
+    let first = share(mcp(&node, "share"), &[]);
     assert_eq!(host.next()["method"], "notifications/tools/list_changed");
     assert_eq!(tools()[0]["name"], "echo");
 
-    let second = share(mcp(&node, "share"), &[OPEN, "--shared"]);
+    let second = share(mcp(&node, "share"), &["--shared"]);
     let other = Host::start(&node);
     let of_other = other.call("echo", "").result();
     second.says("calls");
@@ -176,7 +175,7 @@ fn early_host_gets_its_tools_and_outlives_its_sharer_without_a_repeated_call() {
 #[test]
 fn session_survives_the_crash_of_the_background_node() {
     let user = User::new();
-    let _sharer = share(user.tidings(&["mcp", "share", "files"]), &[OPEN]);
+    let _sharer = share(user.tidings(&["mcp", "share", "files"]), &[]);
     let host = Host::of(user.tidings(&["mcp", "use", "files"]));
     let before = host.call("echo", "").result();
     let node = user.pid().unwrap();
@@ -190,14 +189,14 @@ fn session_survives_the_crash_of_the_background_node() {
 fn failures_of_a_shared_server_name_their_cause() {
     let node = Node::start(&[]);
     let mut missing = mcp(&node, "share");
-    missing.args([OPEN, "--", "no-such-server"]);
+    missing.args(["--", "no-such-server"]);
     assert!(complaint(missing).contains("no-such-server"));
-    let broken = share(mcp(&node, "share"), &[OPEN, "--", "false"]);
+    let broken = share(mcp(&node, "share"), &["--", "false"]);
     Host::greeting(mcp(&node, "use")).fails_with("exit status: 1");
     let is_failing = || printed(&["mcp", "list", "--http", &node.http]).contains("failing");
     until("the list shows the failure", is_failing);
     drop(broken);
-    let _sharer = share(mcp(&node, "share"), &[OPEN, "--skip-other-output"]);
+    let _sharer = share(mcp(&node, "share"), &["--skip-other-output"]);
     let host = Host::start(&node);
     let group = host.call("child", "").result();
     host.call("exit", "").fails_with("exit status: 3");
@@ -251,9 +250,6 @@ fn identity_with_all_sessions_gives_up_an_idle_one_for_another_identity() {
 
 #[test]
 fn roles_decide_who_shares_and_uses_and_no_caller_reads_the_results_of_another() {
-    let open = Node::start(&[]);
-    assert!(complaint(with_puppet(mcp(&open, "share"), &[])).contains("every user"));
-
     let node = node_with_roles();
     assert!(complaint(with_puppet(by("ada", mcp(&node, "share")), &[])).contains("cannot share"));
     let (_, refusal) = Host::greeting(by("gpu", mcp(&node, "use"))).caller.end();

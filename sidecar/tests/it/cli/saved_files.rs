@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use super::certificates::Ca;
 use super::process::{Node, complaint, output, path, printed, text, tidings};
 
-const ROLE: &str = "[roles.all]\n";
+const ROLE: &str = "[roles.all]\nwork = '>'\n";
 const IDENTITY: &str = "[[identities]]\nname = 'a'\nrole = 'all'\nanonymous = true\n";
 
 #[test]

@@ -204,25 +204,16 @@ fn status_says_that_the_node_is_older() {
 }
 
 #[test]
-fn second_user_learns_whose_node_it_is_and_gets_a_private_one() {
+fn private_node_admits_only_its_token() {
     let first = User::new();
-    let notice = said(&mut first.tidings(&["start"]));
-    assert!(
-        notice.contains("--private") && !notice.contains("belongs"),
-        "{notice}"
-    );
+    first.start();
 
     let second = User::new();
     let as_second = |server: &str, arguments: &[&str]| {
-        let mut command = second.through("unshare", &["--map-user=4242"]);
-        command.env("TIDINGS_SERVER", server).args(arguments);
+        let mut command = second.tidings(arguments);
+        command.env("TIDINGS_SERVER", server);
         command
     };
-    for arguments in [&["start"][..], &["status"], &["job", "list"]] {
-        let warning = said(&mut as_second(&first.client, arguments));
-        assert!(warning.contains("belongs to the user"), "{warning}");
-    }
-    assert!(complaint(as_second(&first.client, &["stop"])).contains("for the user"));
     let private = |client| as_second("", &["start", "--private", "--json", "--client", client]);
     assert!(complaint(private(&first.client)).contains("not your private one"));
 
@@ -245,6 +236,21 @@ fn second_user_learns_whose_node_it_is_and_gets_a_private_one() {
         command.env("TIDINGS_SERVER", &client);
         assert!(complaint(command).contains("needs credentials"));
     }
+}
+
+#[test]
+fn private_node_of_an_earlier_release_keeps_the_rights_of_its_owner() {
+    let user = User::new();
+    let hash = tidings_servers::auth::hash_token("secret");
+    let settings = format!(
+        "[[identities]]\nname = \"owner\"\nrole = \"owner\"\ntoken = \"{hash}\"\n\n[roles.owner]\n"
+    );
+    fs::create_dir(user.dir()).unwrap();
+    fs::write(user.dir().join("tidings.toml"), settings).unwrap();
+    fs::write(user.dir().join("token"), "secret").unwrap();
+    user.start();
+    let server = format!("nats://secret@{}", user.client);
+    printed(&["job", "submit", "--server", &server, "mail.a", "hello"]);
 }
 
 #[test]

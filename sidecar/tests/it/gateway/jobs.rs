@@ -288,6 +288,7 @@ async fn jobs_need_only_the_permissions_for_their_topics() {
         [roles.worker]
         publish.allow = []
         subscribe.allow = ["render.*", "_INBOX.>"]
+        work = ["render.*"]
     "#;
     let config = Config {
         client: "127.0.0.1:0".parse().ok(),
@@ -304,8 +305,7 @@ async fn jobs_need_only_the_permissions_for_their_topics() {
     };
     let (mut submitter, mut worker) = (agent("submitter").await, agent("worker").await);
     assert_eq!(submitter.ask("submit.other", "").await["code"], "denied");
-    let refusal =
-        r#"-ERR 'Permissions Violation for Subscription to "$TIDINGS.job.work.1.render.*"'"#;
+    let refusal = r#"-ERR 'Permissions Violation for Subscription to "$TIDINGS.job.work.1.render.*": this identity may not work on the jobs of this topic or pattern; its role needs that in `work`'"#;
     submitter.work("1.render.*").await;
     submitter.client.expect(&[refusal]).await;
     let id = submitter.submit("render.video", &[], "").await;

@@ -10,7 +10,7 @@ async fn start() -> TestServer {
         format!("[[identities]]\nname = '{name}'\nrole = '{name}'\ntoken = '{hash}'\n")
     };
     let identities = ["ada", "stranger", "blind"].map(identity).concat();
-    let roles = "[roles.ada]\n[roles.stranger]\nscope = 'other'\n[roles.blind]\nview = 'nothing'";
+    let roles = "[roles.ada]\nwork = '>'\n[roles.stranger]\nwork = '>'\nscope = 'other'\n[roles.blind]\nwork = '>'\nview = 'nothing'";
     let started = TestServer::start_with(|config| {
         config.client = config.http;
         config.access = toml::from_str(&(identities + roles)).unwrap();

@@ -352,7 +352,7 @@ async fn last_message_is_refused_once_the_role_may_no_longer_subscribe() {
     let agent = server.agent_with(Some("worker"));
     agent.read("tidings://topics/work.a").await;
     let mut config = identities();
-    config.roles.get_mut("worker").unwrap().subscribe.allow = Some(Vec::new());
+    config.roles.get_mut("worker").unwrap().subscribe = None;
     server.sidecar.identities().replace(&config).unwrap();
     let answer = agent.answer("tidings://topics/work.a").await.to_string();
     assert!(answer.contains("may not subscribe"), "{answer}");

@@ -146,7 +146,9 @@ async fn users_can_neither_read_nor_forge_replies_on_any_node() {
     let token = token_of("eve");
     for server in [&near, &far] {
         // Even a role without restrictions gives no access to replies.
-        server.configure(|settings| settings["roles"]["chat"] = json!({}));
+        server.configure(|settings| {
+            settings["roles"]["chat"] = json!({ "publish": {}, "subscribe": {} })
+        });
         let mut eve = server.connect(&token).await;
         for operation in [
             "SUB _INBOX.>",

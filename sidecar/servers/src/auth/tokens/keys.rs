@@ -93,8 +93,8 @@ struct SignedKeys {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("token_keys: {name:?}: {problem}")]
 pub struct TokenKeyError {
-    name: String,
-    problem: String,
+    pub(crate) name: String,
+    pub(crate) problem: String,
 }
 
 /// Valid keys, for [`Identities::replace_with_keys`](crate::auth::Identities::replace_with_keys).

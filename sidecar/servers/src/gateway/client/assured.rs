@@ -33,7 +33,9 @@ impl Client {
                 let reason = "the reply subject for answers must begin with _INBOX.";
                 return Err(ClientError::publish(subject, reason));
             }
-            self.questions.get_or_insert_default().add(&reply_to);
+            self.questions
+                .get_or_insert_default()
+                .add(&reply_to, &self.session);
             message.reply_to = Some(reply_to.clone());
             self.session.broadcast_assured_to_others(message, options)
         } else {

@@ -9,6 +9,8 @@ use std::hash::BuildHasher;
 use tidings::requests::FROM_HEADER;
 use tidings::{Headers, Message, Sender, Session, Topic};
 
+use super::user_inboxes;
+
 /// The hashed reply subjects of a client's newest [`QUESTIONS_MAX`] questions. They outlive the list of
 /// outcomes, because the client still waits for late answers.
 #[derive(Default)]
@@ -18,8 +20,8 @@ pub(super) struct Questions {
 }
 
 impl Questions {
-    pub(super) fn add(&mut self, reply_to: &Topic) {
-        let hash = self.hash(reply_to);
+    pub(super) fn add(&mut self, reply_to: &Topic, session: &Session) {
+        let hash = self.hash(reply_to, session);
         if self.hashes.insert(hash) {
             self.oldest_first.push_back(hash);
         }
@@ -33,7 +35,7 @@ impl Questions {
     /// Returns the headers with `Tidings-From: unverified` if a message on such a subject is neither a
     /// member's answer nor from the node.
     pub(super) fn mark_stranger(&self, message: &Message, session: &Session) -> Option<Headers> {
-        if !self.hashes.contains(&self.hash(&message.topic))
+        if !self.hashes.contains(&self.hash(&message.topic, session))
             || message.headers.get(FROM_HEADER).is_some()
             || session.has_published(message)
         {
@@ -44,8 +46,11 @@ impl Questions {
         headers.with(FROM_HEADER, Sender::UNVERIFIED).ok()
     }
 
-    fn hash(&self, topic: &Topic) -> u64 {
-        self.hashes.hasher().hash_one(topic.as_str())
+    /// The client cannot tell the two names of its inbox apart, so both have the same hash.
+    fn hash(&self, topic: &Topic, session: &Session) -> u64 {
+        self.hashes
+            .hasher()
+            .hash_one(user_inboxes::unmap(session, topic))
     }
 }
 

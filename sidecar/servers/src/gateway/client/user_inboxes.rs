@@ -2,11 +2,14 @@
 //!
 //! The library gives a user only the inboxes below its own prefix. With this mapping, NATS libraries
 //! need no setting for that, and a foreign inbox that a client names becomes one of its own.
+//!
+//! A configured identity may also use inboxes without its prefix, so only the reply subjects of its requests are translated.
 
 use std::borrow::Cow;
 
 use tidings::{Session, Topic};
 
+use super::Client;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::{Op, Publication};
 use crate::gateway::protocol::refusal::{Operation, Refusal};
@@ -52,11 +55,22 @@ pub(super) fn map<'a>(
     }
 }
 
+impl Client {
+    /// Returns the reply subject on which only this client's identity gets the answer. A client that does not
+    /// listen there is passing on the request of another one, whose reply subject must stay as it is.
+    pub(super) fn private_reply(&mut self, reply: Topic) -> Topic {
+        match self.session.access().private_inbox(&reply) {
+            Some(private) if self.inbox_for(&reply).is_some() => private,
+            _ => reply,
+        }
+    }
+}
+
 /// Returns a topic as the client has named it.
 #[inline]
 pub(super) fn unmap<'a>(session: &Session, topic: &'a Topic) -> Cow<'a, str> {
-    let user = session.access().user();
-    match user.and_then(|user| topic.as_str().strip_prefix(user.inbox_prefix())) {
+    let prefix = session.access().inbox_prefix();
+    match prefix.and_then(|prefix| topic.as_str().strip_prefix(prefix)) {
         Some(name) => [INBOX, name].concat().into(),
         None => topic.as_str().into(),
     }

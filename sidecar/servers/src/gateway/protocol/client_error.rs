@@ -27,6 +27,8 @@ pub(crate) enum ClientError {
     NotAuthorized,
     #[error("Authorization Violation: {0}")]
     TokenRefused(TokenError),
+    #[error("Authorization Violation: {0}")]
+    NotAdmitted(String),
     #[error("User Authentication Expired")]
     TokenExpired,
     #[error("Policy Required: this node does not know the policy of its cluster yet")]
@@ -107,9 +109,11 @@ impl ClientError {
     /// The NATS server's name for the end of a connection with this error.
     pub(crate) fn close_reason(&self) -> &'static str {
         match self {
-            Self::NotAuthorized | Self::TokenRefused(_) | Self::NoPolicy | Self::NoKeySet => {
-                "Authentication Failure"
-            }
+            Self::NotAuthorized
+            | Self::NotAdmitted(_)
+            | Self::TokenRefused(_)
+            | Self::NoPolicy
+            | Self::NoKeySet => "Authentication Failure",
             Self::TokenExpired => "Authentication Expired",
             Self::TlsRequired => "TLS Handshake Failure",
             Self::InvalidProtocol => "Bad Client Protocol Version",

@@ -4,7 +4,6 @@ use serde::Serialize;
 use tidings::Node;
 use tidings::gateway::ClientAddr;
 
-use crate::api::Owner;
 use crate::gateway::config::{Advertise, TlsConfig};
 
 /// The nodes that clients can connect to, as this node announces them: up to 128 addresses. More
@@ -49,9 +48,6 @@ pub(crate) struct Info<'a> {
     /// The address of the HTTP listener, so that one address selects a node for all commands.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tidings_http: Option<SocketAddr>,
-    /// Lets clients notice that they use the node of another user.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) tidings_owner: Option<&'a Owner>,
     proto: u8,
     /// The Go version of the NATS server. Some clients require this field.
     go: &'a str,
@@ -136,7 +132,6 @@ impl<'a> Info<'a> {
             tidings_resume: true,
             tidings_history: true,
             tidings_http: None,
-            tidings_owner: None,
             proto: 1,
             go: "none",
             host: local.ip().to_string(),

@@ -73,7 +73,9 @@ impl Refusal {
             Operation::Publish => ("publish", "publish on"),
             _ => ("subscribe", "subscribe to"),
         };
-        let forbidden = || format!("the client's role may not {verb} {subject}");
+        let forbidden = || {
+            format!("the client's role may not {verb} {subject}; it needs that in `{operation}`")
+        };
         let error = self.reason.clone().unwrap_or_else(forbidden);
         let mut json =
             json!({ "error": error, "code": code, "operation": operation, "subject": subject });

@@ -3,24 +3,29 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use tokio::net::TcpStream;
 use tokio::net::unix::UCred;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
+use crate::auth::ClientOrigin;
+use crate::unix_user::UnixUser;
+
 /// The other end of a connection, as the connection itself
 /// identifies it. It contains nothing that only the client claims.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Peer {
-    origin: Origin,
+    endpoint: Endpoint,
+    pub(crate) origin: ClientOrigin,
     /// The names in the certificate whose key the client has proved to hold. An authority that is
     /// configured for clients signed it.
     pub(crate) certificate: Option<Vec<String>>,
 }
 
-/// Where a connection comes from.
+/// The socket at the other end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+enum Endpoint {
     /// An address on the network.
     Network(SocketAddr),
     /// A process on this machine, as the system identified it when it
@@ -29,18 +34,31 @@ pub(crate) enum Origin {
 }
 
 impl Peer {
-    pub(crate) fn new(origin: Origin) -> Self {
+    pub(crate) fn tcp(stream: &TcpStream, addr: SocketAddr) -> Self {
+        Self::network(addr, ClientOrigin::of_tcp(stream, addr))
+    }
+
+    pub(crate) fn network(addr: SocketAddr, origin: ClientOrigin) -> Self {
         Self {
+            endpoint: Endpoint::Network(addr),
             origin,
+            certificate: None,
+        }
+    }
+
+    pub(crate) fn process(process: UCred) -> Self {
+        Self {
+            endpoint: Endpoint::Process(process),
+            origin: ClientOrigin::of_user(UnixUser(process.uid())),
             certificate: None,
         }
     }
 
     /// Returns the client's address. A process on a Unix socket has none.
     pub(crate) fn addr(&self) -> Option<SocketAddr> {
-        match self.origin {
-            Origin::Network(addr) => Some(addr),
-            Origin::Process(_) => None,
+        match self.endpoint {
+            Endpoint::Network(addr) => Some(addr),
+            Endpoint::Process(_) => None,
         }
     }
 }
@@ -48,9 +66,9 @@ impl Peer {
 /// The format for the log.
 impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.origin {
-            Origin::Network(addr) => write!(f, "{addr}")?,
-            Origin::Process(process) => {
+        match self.endpoint {
+            Endpoint::Network(addr) => write!(f, "{addr}")?,
+            Endpoint::Process(process) => {
                 write!(f, "uid={} gid={}", process.uid(), process.gid())?;
                 if let Some(pid) = process.pid() {
                     write!(f, " pid={pid}")?;

@@ -97,8 +97,9 @@ pub(crate) async fn accept(
     config: &GatewayConfig,
     tls: Option<&Tls>,
     stream: TcpStream,
-    peer: &Peer,
+    peer: &mut Peer,
 ) -> Option<WebSocket> {
+    let port = stream.local_addr().ok()?.port();
     let connection: TcpConnection = match tls {
         None => Either::Left(stream),
         Some(tls) => tls.secure(stream, &mut Output::default(), peer).await?,
@@ -108,7 +109,8 @@ pub(crate) async fn accept(
         let upgrade = Upgrade::new(&mut request, config);
         Ok::<_, !>(match upgrade {
             Ok(upgrade) => {
-                *granted.lock() = Some(upgrade.connection);
+                let origin = peer.origin.of_request(&request, port);
+                *granted.lock() = Some((upgrade.connection, origin));
                 upgrade.response.map(|()| String::new())
             }
             Err((status, problem)) => {
@@ -130,7 +132,9 @@ pub(crate) async fn accept(
         Ok(Err(error)) => debug!(%error, "a WebSocket request failed"),
         Err(_) => debug!("a WebSocket request timed out"),
     }
-    let upgraded: Upgraded = granted.into_inner()?.await.ok()?;
+    let (upgrading, origin) = granted.into_inner()?;
+    peer.origin = origin;
+    let upgraded: Upgraded = upgrading.await.ok()?;
     let parts = upgraded.downcast::<TokioIo<TcpConnection>>().ok()?;
     Some(WebSocket {
         connection: parts.io.into_inner(),

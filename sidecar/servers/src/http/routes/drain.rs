@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::events;
 use crate::api::{DrainAnswer, DrainJobs, DrainProgress};
+use crate::auth::ClientOrigin;
 use crate::common::caller::Caller;
 use crate::common::route::Route;
 use crate::http::error::Error;
 use crate::http::route_table::RouteTable;
-use crate::http::server::RemoteAddr;
 use crate::http::state::HttpState;
 
 pub(super) fn add_routes(table: &mut RouteTable) {
@@ -71,9 +71,9 @@ async fn state(_: Caller, State(state): State<HttpState>) -> Json<DrainProgress>
 async fn drain(
     _: Caller,
     State(state): State<HttpState>,
-    Extension(remote): Extension<RemoteAddr>,
+    Extension(origin): Extension<ClientOrigin>,
 ) -> Result<(StatusCode, Json<DrainProgress>), Error> {
-    require_loopback(remote)?;
+    require_loopback(origin)?;
     state.clients.ask_to_drain();
     Ok((StatusCode::ACCEPTED, Json(progress(&state, false))))
 }
@@ -85,9 +85,9 @@ async fn drain(
 async fn follow(
     _: Caller,
     State(state): State<HttpState>,
-    Extension(remote): Extension<RemoteAddr>,
+    Extension(origin): Extension<ClientOrigin>,
 ) -> Result<Response, Error> {
-    require_loopback(remote)?;
+    require_loopback(origin)?;
     let response_ended = CancellationToken::new();
     state
         .node
@@ -109,12 +109,12 @@ async fn follow(
     Ok(events::response(updates, response_ended.drop_guard()))
 }
 
-/// On a node without identities, this is all that keeps other machines from stopping it.
-fn require_loopback(RemoteAddr(remote): RemoteAddr) -> Result<(), Error> {
-    if remote.ip().to_canonical().is_loopback() {
+fn require_loopback(origin: ClientOrigin) -> Result<(), Error> {
+    if origin.is_loopback() {
         return Ok(());
     }
-    let problem = "a node can be drained only from its own machine, over loopback";
+    let problem =
+        "a node can be drained only from its own machine, over loopback and without a proxy";
     Err(Error::new(StatusCode::FORBIDDEN, problem))
 }
 

@@ -58,6 +58,7 @@ async fn check(_: Caller, State(state): State<HttpState>) -> Json<CheckupAnswer>
     let (checkup, ()) = tokio::join!(CheckupAnswer::of(&state.node), certificate.check_renewal());
 
     Json(CheckupAnswer {
+        policy_outdated: state.identities.has_outdated_policy(),
         renewal: certificate.renewal(),
         authority: certificate.authority(),
         lacks_seeds: certificate.lacks_seeds(&state.node),

@@ -1,3 +1,4 @@
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
@@ -5,6 +6,7 @@ use axum::response::Response;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
+use crate::auth::ClientOrigin;
 use crate::common::route::Route;
 use crate::gateway::{Upgrade, WebSocket};
 use crate::http::error::Error;
@@ -35,7 +37,11 @@ pub(super) fn add_routes(table: &mut RouteTable) {
 }
 
 /// Lets a client of the gateway connect by WebSocket.
-async fn connect(State(state): State<HttpState>, mut request: Request) -> Result<Response, Error> {
+async fn connect(
+    State(state): State<HttpState>,
+    Extension(origin): Extension<ClientOrigin>,
+    mut request: Request,
+) -> Result<Response, Error> {
     let Some(gateway) = state.gateway else {
         let problem = "this node has no client gateway";
         return Err(Error::new(StatusCode::NOT_FOUND, problem));
@@ -43,7 +49,7 @@ async fn connect(State(state): State<HttpState>, mut request: Request) -> Result
     let upgrade = Upgrade::new(&mut request, gateway.config());
     let upgrade = upgrade.map_err(|(status, problem)| Error::new(status, problem))?;
     let (parts, ()) = upgrade.response.into_parts();
-    if !gateway.serve_upgraded(upgrade.connection, socket) {
+    if !gateway.serve_upgraded(upgrade.connection, origin, socket) {
         return Err(Error::unavailable("too many clients are connected"));
     }
     Ok(Response::from_parts(parts, Body::empty()))

@@ -38,6 +38,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(authority(checkup));
     findings.extend(client_certificate(checkup));
     findings.extend(settings(checkup));
+    findings.extend(policy(checkup));
     findings.extend(storage(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings.extend(claims(checkup));
@@ -288,6 +289,13 @@ fn settings(checkup: &CheckupAnswer) -> Option<Finding> {
     let keys = &checkup.settings_needing_restart;
     let fact = format!("These have changed, but are not in force: {}.", list(keys));
     (!keys.is_empty()).then(|| fine("settings", fact).advise("Restart the node to apply them."))
+}
+
+fn policy(checkup: &CheckupAnswer) -> Option<Finding> {
+    let fact = "An earlier release has signed the policy, so the keys that its roles omit still grant rights.";
+    let advice = "List in each role what it needs, and run `tidings policy sign` again. \
+                  `tidings policy show` prints the rights in force.";
+    (checkup.policy_outdated).then(|| fine("policy", fact.to_owned()).advise(advice))
 }
 
 /// A failure is only advice at first, because the authority's key may be offline on purpose.

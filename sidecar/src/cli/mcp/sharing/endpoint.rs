@@ -58,19 +58,13 @@ struct Connection {
     id: PeerId,
     own_side: &'static str,
     other_side: &'static str,
-    needs_identities: bool,
     load: watch::Receiver<Option<Load>>,
     outgoing: mpsc::Receiver<(Remote, Frame)>,
     incoming: mpsc::Sender<Incoming>,
 }
 
 impl Endpoint {
-    pub(super) fn new(
-        args: ClientArgs,
-        name: String,
-        load: Option<Load>,
-        needs_identities: bool,
-    ) -> Self {
+    pub(super) fn new(args: ClientArgs, name: String, load: Option<Load>) -> Self {
         let (own_side, other_side) = load.map_or((CALLER, SHARER), |_| (SHARER, CALLER));
         let load = watch::Sender::new(load);
         let (outgoing, to_send) = mpsc::channel(8192);
@@ -80,7 +74,6 @@ impl Endpoint {
             id: rand::random(),
             own_side,
             other_side,
-            needs_identities,
             load: load.subscribe(),
             outgoing: to_send,
             incoming: received,
@@ -201,11 +194,6 @@ impl Connection {
     /// Subscribes, begins to watch the other side, and returns the own member id.
     async fn join(&self, client: &mut Client) -> anyhow::Result<String> {
         client.flush().await?;
-        ensure!(
-            client.has_identities() || !self.needs_identities,
-            "the node admits clients without credentials, so {EVERYBODY}; \
-             set up identities, or pass --allow-unverified"
-        );
         client.ask_for_senders().await?;
         let own = self.own_topic()?;
         let inbox = client.open_inbox().await?;
@@ -322,6 +310,4 @@ async fn restart_after_crash(starter: Option<&Starter>) -> ! {
     }
 }
 
-pub(super) const EVERYBODY: &str = "every user of the cluster's machines, and whoever else reaches \
-    the client port or HTTP port of a node, could call this server with your rights";
 const TICK: Duration = Duration::from_millis(100);

@@ -31,7 +31,7 @@ use self::log::{log, log_session};
 use self::options::{Options, Revision};
 use self::session::{Session, is_work};
 use super::channel::{Frame, Kind};
-use super::endpoint::{EVERYBODY, Endpoint, Event, Remote, UNVERIFIED};
+use super::endpoint::{Endpoint, Event, Remote, UNVERIFIED};
 use super::lines::LINE_BYTES_MAX;
 use super::process::{self, Output};
 use super::roster::Load;
@@ -87,12 +87,7 @@ pub(crate) async fn share(
     let mut signals = StopSignals::listen()?;
     let mut sharer = Sharer {
         name: name.to_string(),
-        endpoint: Endpoint::new(
-            client,
-            name.to_string(),
-            Some(idle_load(&options)),
-            !options.allow_unverified,
-        ),
+        endpoint: Endpoint::new(client, name.to_string(), Some(idle_load(&options))),
         revision: options.revision,
         options,
         sessions: BTreeMap::new(),
@@ -139,13 +134,7 @@ impl Sharer {
                 },
                 Some(()) = self.stopping.next() => {}
             }
-            if let Some(node) = self.endpoint.node.filter(|_| !was_connected) {
-                if !node.has_identities {
-                    log(format_args!("warning: {EVERYBODY}"));
-                }
-                if self.options.passes_roots() {
-                    log(ROOTS_WARNING);
-                }
+            if self.endpoint.node.is_some() && !was_connected {
                 log(format_args!(
                     "sharing; hosts can run `tidings mcp use {}`",
                     self.name
@@ -194,7 +183,8 @@ impl Sharer {
 
     /// Begins a session, refuses it, or does nothing until the caller asks again.
     fn open(&mut self, caller: &Remote, id: u64, now: Instant) -> Result<(), String> {
-        if caller.identity == UNVERIFIED && !self.options.allow_unverified {
+        let has_identities = self.endpoint.node.is_none_or(|node| node.has_identities);
+        if caller.identity == UNVERIFIED && has_identities && !self.options.allow_unverified {
             return Err("the caller's node has no identities, and the sharer runs without --allow-unverified".into());
         }
         if self.signalled_at.is_some() {
@@ -602,9 +592,6 @@ fn poll_processes(
 const ENDED: &str = "the sharer has ended";
 const MIXED_REVISIONS: &str = "speaks a different revision than the first host; \
     if it misses changes or elicitation, choose the server's revision with --revision";
-const ROOTS_WARNING: &str = "warning: callers can send their roots to the server, and some servers \
-    then use those directories of this machine instead of the ones in your command; \
-    pass --no-roots to prevent that";
 /// Covers an outage of 30 s, and the time that nodes then need to find each other.
 const EVICTION_AFTER: Duration = Duration::from_secs(40);
 /// A longer time between two ticks means that the sharer was paused.

@@ -383,7 +383,11 @@ fn credentials_in_an_address_are_used_and_wrong_ones_end_every_command() {
     let directory = tempfile::tempdir().unwrap();
     let config = path(&directory, "tidings.toml");
     let identity = format!("name = 'a'\nrole = 'b'\ntoken = '{}'", hash.trim_end());
-    fs::write(&config, format!("[roles.b]\n[[identities]]\n{identity}")).unwrap();
+    fs::write(
+        &config,
+        format!("[roles.b]\nwork = '>'\n[[identities]]\n{identity}"),
+    )
+    .unwrap();
     let node = Node::start(&["--config", &config]);
     let (client, http) = (&node.client, &node.http);
     printed(&[

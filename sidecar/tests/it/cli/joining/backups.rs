@@ -136,7 +136,7 @@ fn restored_node_has_all_that_it_needs_and_repeats_no_number_or_token() {
     let original = machines.dir(1);
     let settings = format!("{original}/tidings.toml");
     let more = "[[identities]]\nname = 'anybody'\nrole = 'all'\nanonymous = true\n\
-                [roles.all]\nview = 'everything'\n\
+                [roles.all]\nwork = '>'\nhistory = true\ndescribe = true\nview = 'everything'\n\
                 [[token_keys]]\nname = 'app'\nroles = ['all']\nsecret_file = 'secret'\n";
     fs::write(&settings, fs::read_to_string(&settings).unwrap() + more).unwrap();
     fs::write(format!("{original}/secret"), "0123456789abcdef".repeat(2)).unwrap();

@@ -14,7 +14,8 @@ fn node_with_an_empty_policy_serves_nobody_until_a_peer_has_replaced_it() {
     let first = machines.init(&[]);
     let second = Node::of(machines.join(2, &machines.token(&[])));
     let (source, hash) = (machines.dir(9), hash_token("secret"));
-    let policy = format!("[roles.all]\n[[identities]]\nname='a'\nrole='all'\ntoken='{hash}'");
+    let policy =
+        format!("[roles.all]\nwork = '>'\n[[identities]]\nname='a'\nrole='all'\ntoken='{hash}'");
     fs::write(&source, policy).unwrap();
     let tls = machines.dir(1) + "/tls";
     printed(&["policy", "sign", &source, "--ca-dir", &tls]);

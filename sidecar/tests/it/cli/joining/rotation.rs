@@ -158,7 +158,7 @@ fn policy_revocations_and_the_senders_of_jobs_outlive_a_rotation() {
     let source = machines.dir(COPY);
     let hash = hash_token("secret");
     let policy = format!(
-        "[roles.all]\nview='everything'\n[[identities]]\nname='ann'\nrole='all'\ntoken='{hash}'"
+        "[roles.all]\nwork = '>'\nview='everything'\n[[identities]]\nname='ann'\nrole='all'\ntoken='{hash}'"
     );
     fs::write(&source, policy).unwrap();
     printed(&[

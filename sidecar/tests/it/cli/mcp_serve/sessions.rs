@@ -89,25 +89,6 @@ async fn mail_that_nobody_is_known_to_read_comes_with_a_hint() {
 }
 
 #[tokio::test]
-async fn model_learns_that_the_selected_node_belongs_to_another_user() {
-    let first = User::new();
-    first.start();
-    let second = User::new();
-    let mut serve = second.through("unshare", &["--map-user=4242"]);
-    serve
-        .args(["mcp", "serve"])
-        .env("TIDINGS_SERVER", &first.client);
-    let host = Host::start(serve, ClientLifecycleMode::Initialize).await;
-    assert_eq!(second.pid(), None);
-    assert!(host.instructions().contains("belongs to the user"));
-    host.mail("mail.a").await;
-    let taken = host
-        .call("take_job", json!({ "topic": "mail.a", "wait_seconds": 30 }))
-        .await;
-    assert!(taken["hint"].to_string().contains("belongs to the user"));
-}
-
-#[tokio::test]
 async fn node_is_restarted_after_an_upgrade_has_replaced_the_program() {
     let user = User::new();
     let installed = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -104,7 +104,8 @@ roles.agents.operate = false
 roles.agents.history = true
 roles.agents.allow_responses = { max = 1, expires = "2m" }
 roles.agents.view = "nothing"
-roles.agents.describe = false
+roles.agents.describe = true
+roles.agents.audit = true
 roles.agents.sessions_max = 10
 roles.agents.subscriptions_max = 100
 roles.agents.payload_bytes_max = 65536

@@ -36,7 +36,7 @@ fn settings(has_careless_clients: bool) -> String {
         "limits.waiting_bytes_max = 4194304\nlimits.streams_max = 128\ngossip.memberships_bytes_max = 400000\nmcp.inbox_expiry = '1s'\n\
          gateway.ping_interval = '1d'\n\
          [[identities]]\nname = 'good'\nrole = 'good'\nanonymous = true\n\
-         {}[roles.good]\nview = 'everything'\n\
+         {}[roles.good]\nwork = '>'\nview = 'everything'\n\
          [roles.small]\npublish = {{ deny = ['unique.>'] }}\nsubscribe = {{ deny = ['unique.>'] }}\nwork = ['wild.>']\n\
          operate = false\nsubscriptions_max = 100\n",
         if has_careless_clients { &careless } else { "" }

@@ -261,7 +261,7 @@ fn publisher_learns_how_many_got_the_message_without_a_right_to_see_them() {
     let pair = Pair::start(&format!(
         "[[identities]]\nname = 'guest'\nrole = 'all'\nanonymous = true\n\
          [[identities]]\nname = 'blind'\nrole = 'blind'\ntoken = '{token}'\n\
-         [roles.all]\n\
+         [roles.all]\nwork = '>'\n\
          [roles.blind]\npublish = ['w.>', 'none']\nsubscribe = []\nview = 'nothing'"
     ));
     let subscriber = |node: &Node, arguments: &[&str]| {

@@ -37,7 +37,7 @@ fn identities_are_read_when_a_node_starts_and_again_on_sighup() {
         format!(
             "[[identities]]\nname = 'planner'\nrole = '{role}'\npassword = '{hash}'\n\
              [[identities]]\nname = 'tok'\nrole = 'all'\ntoken = '{}'\n\
-             [roles.all]\n[roles.readers]\npublish = {{ allow = [] }}\n",
+             [roles.all]\nwork = '>'\n[roles.readers]\npublish = {{ allow = [] }}\n",
             text(&made.stdout).trim_end()
         )
     };

@@ -270,7 +270,7 @@ async fn node_answers_when_clients_use_all_descriptors() {
 async fn reached_limit_shows_in_the_log_doctor_and_the_metrics_with_its_largest_holder() {
     let directory = tempfile::tempdir().unwrap();
     let file = path(&directory, "tidings.toml");
-    let settings = "limits.sessions_max = 3\n[[identities]]\nname = 'guest'\nrole = 'all'\nanonymous = true\n[roles.all]\nview = 'everything'";
+    let settings = "limits.sessions_max = 3\n[[identities]]\nname = 'guest'\nrole = 'all'\nanonymous = true\n[roles.all]\nwork = '>'\nview = 'everything'";
     std::fs::write(&file, settings).unwrap();
     let node = Node::start(&["--config", &file]);
     let watch = || Running::start(tidings(&["sub", "a", "--server", &node.client]));

@@ -5,6 +5,7 @@ mod token_keys;
 
 use std::fs;
 
+use tidings::identity::Document;
 use tidings_sidecar::auth::hash_token;
 use tokio::time::Instant;
 
@@ -48,6 +49,29 @@ fn two_nodes() -> Ca {
 }
 
 #[test]
+fn policy_of_an_earlier_release_keeps_its_meaning_and_doctor_asks_to_sign_it_again() {
+    let ca = two_nodes();
+    let source = identity("old", "monitor") + "[roles.monitor]\nview = 'everything'\n";
+    let text = serde_json::to_string(&toml::from_str::<toml::Table>(&source).unwrap()).unwrap();
+    let authority = tidings_servers::tls::files::read_keys(ca.at("ca").as_ref()).unwrap();
+    let signed = authority.sign_policy(None, &text, std::time::Duration::from_secs(1));
+    fs::write(ca.file("n1", "policy.signed"), signed.unwrap().as_bytes()).unwrap();
+    let node = ca.start("n1", &[]);
+    let asks_to_sign = || {
+        let mut doctor = tidings(&["doctor", "--http", &node.http]);
+        let report = doctor.env("TIDINGS_TOKEN", "old").output().unwrap().stdout;
+        self::text(&report).contains("tidings policy sign")
+    };
+    assert_eq!(publish(&node, "old", "a"), "");
+    assert!(asks_to_sign());
+
+    sign(&ca, &source);
+    let is_refused = || publish(&node, "old", "a").contains("`publish`");
+    super::process::until("the new policy applies", is_refused);
+    assert!(!asks_to_sign());
+}
+
+#[test]
 fn settings_add_to_the_policy_and_never_weaken_it() {
     let ca = two_nodes();
     fs::write(
@@ -56,14 +80,16 @@ fn settings_add_to_the_policy_and_never_weaken_it() {
     )
     .unwrap();
     let policy = "node_roles = ['workers']\n\
-        [roles.leads]\npublish = { deny = ['secret'] }\nview = 'everything'\n\
+        [roles.leads]\npublish = { deny = ['secret'] }\nsubscribe = '>'\nview = 'everything'\n\
         [roles.workers]\npublish = ['jobs.>']\n\
         [[schemas]]\ntopic = 'weather.*'\nscope = 'default'\nfile = 'weather.json'\n";
     sign(&ca, &(policy.to_owned() + &identity("boss", "leads")));
     let first = ca.start("n1", &[]);
     let own = [
-        "policy = 'required'\ngateway.scope = 'other'\n[roles.all]\n[roles.workers]\n".to_owned(),
-        "[roles.leads]\npublish = { deny = ['local'] }\nview = 'everything'\n".to_owned(),
+        "policy = 'required'\ngateway.scope = 'other'\n[roles.all]\nwork = '>'\n[roles.workers]\n"
+            .to_owned(),
+        "[roles.leads]\npublish = { deny = ['local'] }\nsubscribe = '>'\nview = 'everything'\n"
+            .to_owned(),
         identity("helper", "workers"),
         identity("intruder", "all"),
         identity("boss", "workers"),

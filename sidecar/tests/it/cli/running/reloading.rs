@@ -46,7 +46,7 @@ fn reload_names_the_settings_that_need_a_restart_and_fails_for_a_broken_file() {
 
     let hash = hash_token("secret");
     write(&format!(
-        "{original}[roles.all]\n[[identities]]\nname = 'a'\nrole = 'all'\ntoken = '{hash}'"
+        "{original}[roles.all]\nwork = '>'\n[[identities]]\nname = 'a'\nrole = 'all'\ntoken = '{hash}'"
     ));
     assert!(!printed(&reload).contains("restart"));
     let publish = tidings(&["pub", "topic", "x", "--server", &node.client]);

@@ -5,15 +5,16 @@ use std::fs;
 use serde_json::{Value, json};
 use tidings_sidecar::auth::hash_token;
 
-use super::process::{Node, output, path, text};
+use super::process::{Node, Running, complaint, path, tidings};
 use crate::client::Client;
 use crate::gateway::agent::{Agent, publish};
 
 /// Each role has one identity, whose name and token are the role's name.
-const ROLES: [(&str, &str); 4] = [
-    ("admin", ""),
-    ("reader", "publish = []\nview = 'everything'"),
-    ("slow", "publish_rate = '2/h'"),
+const ROLES: [(&str, &str); 5] = [
+    ("admin", "work = '>'"),
+    ("auditor", "subscribe = '>'\naudit = true"),
+    ("reader", "subscribe = '>'\nview = 'everything'"),
+    ("slow", "work = '>'\npublish_rate = '2/h'"),
     (
         "tenant",
         "publish = ['m.>']\nsubscribe = ['_INBOX.>']\nview = 'nothing'",
@@ -190,13 +191,73 @@ async fn pages_of_jobs_are_the_same_with_and_without_hidden_jobs() {
 }
 
 #[test]
-fn checks_and_the_log_name_the_lines_that_make_a_role_read_only() {
-    for command in [&["config", "check", "--config"][..], &["policy", "check"]] {
-        let checked = with_roles(|file| output(&[command, &[file]].concat()));
-        assert!(checked.status.success());
-        let warnings = text(&checked.stderr);
-        assert_eq!(warnings.lines().count(), 2, "{warnings}");
-        assert!(warnings.contains("role \"reader\"") && warnings.contains("`work = []`"));
+fn omitted_key_grants_nothing_and_the_refusal_names_it() {
+    let node = start();
+    for (role, arguments, key) in [
+        ("reader", &["pub", "a", "b"][..], "`publish`"),
+        ("reader", &["job", "work", "a"], "`work`"),
+        ("reader", &["claim", "a"], "`work`"),
+        ("reader", &["drain"], "`operate`"),
+        ("tenant", &["sub", "m.a"], "`subscribe`"),
+        ("auditor", &["nodes"], "`view`"),
+        (
+            "admin",
+            &["topics", "describe", "a", "--description=b"],
+            "`describe`",
+        ),
+        ("admin", &["history", "keep", "a"], "`history`"),
+    ] {
+        let mut command = tidings(arguments);
+        command.env("TIDINGS_SERVER", format!("nats://{role}@{}", node.client));
+        let refusal = complaint(command);
+        assert!(refusal.contains(key), "{arguments:?}: {refusal}");
     }
-    start().running.has_said("`operate = false`");
+}
+
+#[tokio::test]
+async fn answer_reaches_only_its_asker_and_auditors() {
+    let node = start();
+    let mut asker = agent(&node, "tenant").await;
+    let mut responder = agent(&node, "admin").await;
+    let mut other_team = agent(&node, "reader").await;
+    let mut auditor = agent(&node, "auditor").await;
+    responder.client.tell("SUB m.a 1\r\n").await;
+    auditor.client.tell("SUB _INBOX.> 1\r\n").await;
+    // The other team even knows the name of the inbox.
+    let subscriptions =
+        "SUB _INBOX.> 1\r\nSUB *.*.*.* 2\r\nSUB _INBOX.x.* 3\r\nSUB _INBOX.x.1 4\r\n";
+    other_team.client.tell(subscriptions).await;
+
+    asker
+        .client
+        .tell("SUB _INBOX.x.* 1\r\nPUB m.a _INBOX.x.1 0\r\n\r\n")
+        .await;
+    let request = responder.client.ask("").await;
+    let reply = request[0].split(' ').nth(3).unwrap();
+    let refusal = other_team.client.ask(&format!("SUB {reply} 5\r\n")).await;
+    assert!(refusal[0].contains("Permissions Violation"), "{refusal:?}");
+
+    responder
+        .client
+        .tell(format!("PUB {reply} 2\r\n42\r\n"))
+        .await;
+    asker.client.expect(&["MSG _INBOX.x.1 1 2", "42"]).await;
+    assert_eq!(auditor.next().await.payload, "42");
+    responder.client.tell("PUB a.b.c.d 4\r\nlast\r\n").await;
+    assert_eq!(other_team.next().await.payload, "last");
+
+    // An inbox that a client has named in a payload is an ordinary topic.
+    responder.client.tell("PUB _INBOX.x.2 2\r\n43\r\n").await;
+    asker.client.expect(&["MSG _INBOX.x.2 1 2", "43"]).await;
+}
+
+#[tokio::test]
+async fn reply_command_publishes_only_on_inboxes() {
+    let node = start();
+    let server = format!("nats://admin@{}", node.client);
+    let replier = Running::start(tidings(&["reply", "--server", &server, "m.a", "order"]));
+    replier.says("answering");
+    let mut tenant = agent(&node, "tenant").await;
+    tenant.client.tell("PUB m.a orders 0\r\n\r\n").await;
+    replier.says("not answering on orders");
 }

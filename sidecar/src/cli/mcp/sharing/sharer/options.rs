@@ -35,11 +35,14 @@ pub(super) struct Options {
     /// How long running calls may take after SIGTERM or Ctrl-C. A second signal ends them at once
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(super) stop_timeout: Duration,
-    /// Serve callers without an identity: everybody who can connect to a node that has no identities
+    /// Also serve callers on nodes without identities, although your own node has identities
     #[arg(long)]
     pub(super) allow_unverified: bool,
-    /// Hide the hosts' roots from the server, so that a caller cannot choose its directories
-    #[arg(long)]
+    /// Pass the hosts' roots on to the server. With some servers, a caller can then choose any directory of this machine
+    #[arg(long, conflicts_with = "shared")]
+    roots: bool,
+    /// Hide the hosts' roots from the server, which is the default
+    #[arg(long, overrides_with = "roots")]
     no_roots: bool,
     /// Has no effect, but the commands written for 0.4 may have it.
     #[arg(long = "skip-other-output", hide = true)]
@@ -66,7 +69,7 @@ impl Revision {
 
 impl Options {
     pub(super) fn passes_roots(&self) -> bool {
-        !self.no_roots && !self.shared
+        self.roots
     }
 }
 

@@ -10,7 +10,7 @@ use crate::cli::process::until;
 fn rules(names: &[&str]) -> String {
     let named: String = names.iter().map(|name| identity(name, "all")).collect();
     named
-        + "[[identities]]\nname = 'guest'\nrole = 'all'\nanonymous = true\n[roles.all]\nview = 'everything'\n"
+        + "[[identities]]\nname = 'guest'\nrole = 'all'\nanonymous = true\n[roles.all]\nwork = '>'\nview = 'everything'\n"
 }
 
 fn start(ca: &Ca, name: &str, settings: &str, seed: Option<&Node>) -> Node {

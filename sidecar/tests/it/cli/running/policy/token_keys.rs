@@ -20,7 +20,7 @@ fn key(ca: &Ca, role: &str) -> String {
 #[test]
 fn keys_of_a_node_stay_within_the_policy_and_no_secret_is_shown() {
     let ca = two_nodes();
-    let roles = "node_roles = ['guest']\n[roles.guest]\n[roles.leads]\nview = 'everything'\n";
+    let roles = "node_roles = ['guest']\n[roles.guest]\npublish = '>'\n[roles.leads]\nview = 'everything'\n";
     sign(
         &ca,
         &[roles, &identity("boss", "leads"), &key(&ca, "chat")].concat(),

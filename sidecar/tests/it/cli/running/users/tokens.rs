@@ -28,7 +28,8 @@ async fn tokens_of_common_providers_get_their_role() {
             "audience = 'authenticated'\ndefault_role = 'chat'",
         ),
     ];
-    let settings = settings.map(|(issuer, more)| key_of(&provider, issuer, more));
+    let settings = settings
+        .map(|(issuer, more)| key_of(&provider, issuer, &format!("{more}\nuser_prefix = ''")));
     let site = Site::start(&settings.concat());
     let keycloak =
         |roles| json!({ "iss": "keycloak", "aud": "account", "realm_access": { "roles": roles } });
@@ -161,7 +162,9 @@ fn check(rules: &str) -> (bool, String) {
     let directory = TempDir::new().unwrap();
     let file = path(&directory, "policy.toml");
     let hash = hash_token("backend");
-    let backend = format!("[[identities]]\nname = 'b'\nrole = 'b'\ntoken = '{hash}'\n[roles.b]\n");
+    let backend = format!(
+        "[[identities]]\nname = 'b'\nrole = 'b'\ntoken = '{hash}'\n[roles.b]\nwork = '>'\n"
+    );
     fs::write(&file, [rules, ROLES, &backend].concat()).unwrap();
     let output = tidings(&["policy", "check", &file]).output().unwrap();
     (output.status.success(), text(&output.stderr))
@@ -187,8 +190,6 @@ fn policy_check_warns_of_placeholders_and_weak_keys() {
         (secret(hidden, "algorithm = 'HS384'"), "48 bytes"),
         (key(&format!("public_key = '{encryption}'")), "nobody"),
         (remote("a", "").replace("https", "http"), "use https://"),
-        (two_issuers("", ""), "user_prefix"),
-        (two_issuers("", "user_prefix = 'b-'"), "user_prefix"),
         (two_issuers("user_prefix = 'a-'", "user_prefix = 'b-'"), ""),
         (two_issuers("user_prefix = ''", "user_prefix = ''"), ""),
         (secret(hidden, ""), ""),
@@ -197,6 +198,10 @@ fn policy_check_warns_of_placeholders_and_weak_keys() {
         assert_has(&said, expected);
         assert_eq!(said.is_empty(), expected.is_empty(), "{rules}: {said}");
         assert!(is_valid && !said.contains(hidden), "{rules}: {said}");
+    }
+    for prefix in ["", "user_prefix = 'b-'"] {
+        let (is_valid, said) = check(&two_issuers("", prefix));
+        assert!(!is_valid && said.contains("`user_prefix`"), "{said}");
     }
 }
 
