@@ -198,6 +198,26 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Clients send wrong credentials, or attempt what their role forbids.
+      - alert: TidingsKeySetFails
+        expr: tidings_key_sets_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The node cannot fetch a key set, or the set has no usable key, so users may be unable to log in.
+          description: "`tidings doctor` names the key and the cause."
+      - alert: TidingsKeyUnreadable
+        expr: tidings_key_set_unreadable_keys > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The node cannot read a key of a key set, and refuses its tokens.
+          description: "`tidings doctor` names the key."
+      - alert: TidingsRevocationsNearlyFull
+        expr: tidings_token_revocations > 400000
+        labels: {severity: warning}
+        annotations:
+          summary: The node will soon refuse to revoke further logins.
+          description: Revoke whole users instead of single logins, because that takes only one entry for each user.
       - alert: TidingsPoliciesDiffer
         expr: min by (job) (tidings_policy_version) < max by (job) (tidings_policy_version)
         for: 5m

@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 pub use agents::{AgentAnswer, AgentPageAnswer};
 pub(crate) use checkup::jobs_lacking_copies;
 pub use checkup::{
-    AuthorityAnswer, CertificateAnswer, CheckupAnswer, LimitAnswer, PauseAnswer, PeerCheckupAnswer,
-    RenewalAnswer, WaitingClaimAnswer,
+    AuthorityAnswer, CertificateAnswer, CheckupAnswer, KeySetAnswer, LimitAnswer, PauseAnswer,
+    PeerCheckupAnswer, RenewalAnswer, WaitingClaimAnswer,
 };
 pub use claims::{ClaimEnd, ClaimNotice};
 pub use drain::{DrainAnswer, DrainJobs, DrainProgress, DrainStreams};

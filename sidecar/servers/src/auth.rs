@@ -54,7 +54,9 @@ pub use tokens::fuzzing;
 pub(crate) use tokens::jwt::TOKEN_BYTES_MAX;
 pub use tokens::keys::{TokenKeyConfig, TokenKeyError, TokenKeys, TokenKeysConfig};
 pub(crate) use tokens::logins::{AcceptedToken, CHECK_INTERVAL, Login, LoginKind, Logins};
-pub(crate) use tokens::revocations::{REVOCATION_BYTES_MAX, REVOCATIONS_MAX, Revocation};
+pub(crate) use tokens::revocations::{
+    Digests, REVOCATION_BYTES_MAX, REVOCATIONS_MAX, Revocation, Revocations,
+};
 use tokens::rules::TokenRules;
 
 /// The identities that may connect to a node. Clones share them.

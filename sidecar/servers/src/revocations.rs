@@ -2,52 +2,91 @@
 //!
 //! The node that gets a revocation sends it to all live nodes. For those that miss it, each node regularly
 //! compares its list with that of a random peer. A node believes no peer: it verifies each revocation.
+//! It applies a revocation at once, but confirms it only when it is in the [journal].
 
-use std::io::ErrorKind;
+mod journal;
+
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::iter;
+use parking_lot::Mutex;
 use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 use tidings::Node;
 use tidings::gateway::{Call, Calls};
-use tidings::view::NodeRun;
+use tidings::view::{NodeRun, NodeSummary};
 use tokio::sync::Semaphore;
 use tokio::task::{spawn_blocking, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use crate::api::RevocationAnswer;
-use crate::auth::{Logins, REVOCATION_BYTES_MAX, REVOCATIONS_MAX, Revocation, TokenError};
-use crate::log::with_cause;
-use crate::tls::files::{self, PRIVATE};
+use self::journal::Journal;
+use crate::api::{ListedNode, RevocationAnswer};
+use crate::auth::{Digests, Logins, REVOCATION_BYTES_MAX, REVOCATIONS_MAX, Revocation, TokenError};
 
 /// Spreads and stores the revocations of one node. Clones share their state.
 #[derive(Debug, Clone)]
 pub(crate) struct Revoker {
     node: Node,
     logins: Arc<Logins>,
-    /// Lets only one task at a time write the file.
+    /// None without a data directory.
+    journal: Option<Arc<Mutex<Journal>>>,
+    /// Lets only one task at a time use the journal, so that a disk that hangs takes only one thread.
     writer: Arc<Semaphore>,
 }
 
-/// A new revocation. The answer says whether it is in force on the peer.
+/// Why a revocation has not succeeded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RevokeError {
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    #[error(
+        "the revocation is in force, but a restart would lose it, because this node cannot store it ({0}); repair its disk, and revoke again"
+    )]
+    NotStored(io::Error),
+    #[error(
+        "the revocation is in force, but a restart would lose it, because no node has stored it; set `data_dir`, and revoke again"
+    )]
+    NoDataDir,
+}
+
+/// A new revocation. The answer says whether the peer has applied it, and has stored it if it has a data directory.
+///
+/// The revocation of a login has a call of its own, because a node of release 0.6 would revoke the whole user.
 #[derive(Serialize, Deserialize)]
-struct Revoke {
+struct Revoke<const IS_OF_LOGIN: bool> {
     token: String,
 }
 
-impl Call for Revoke {
-    const NAME: &str = "revoke";
+impl<const IS_OF_LOGIN: bool> Call for Revoke<IS_OF_LOGIN> {
+    const NAME: &str = if IS_OF_LOGIN {
+        "revoke-login"
+    } else {
+        "revoke"
+    };
     const BYTES_MAX: usize = 2 * REVOCATION_BYTES_MAX;
     type Answer = bool;
 }
 
-/// Asks for a page of identities with their revocations. It is empty if the peer has the same digest.
+/// Asks whether the peer has a data directory.
+#[derive(Serialize, Deserialize)]
+struct StoresRevocations;
+
+impl Call for StoresRevocations {
+    const NAME: &str = "stores-revocations";
+    const BYTES_MAX: usize = 16;
+    type Answer = bool;
+}
+
+/// Asks for a page of identities with their revocations. It leaves out the users for whom the peer has the same digest.
 #[derive(Serialize, Deserialize)]
 struct List {
+    /// A node of release 0.6 sends none. It gets all revocations of users, and none of logins.
+    digests: Option<Digests>,
+    /// Always empty. A node of release 0.6 requires the field, and then answers with its whole list.
     digest: Vec<u8>,
     after: String,
 }
@@ -58,11 +97,23 @@ impl Call for List {
     type Answer = Vec<(String, String)>;
 }
 
+impl RevokeError {
+    /// Whether the same revocation may succeed later, without a change of the settings.
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(
+            self,
+            Self::Token(TokenError::TooManyRevocations) | Self::NotStored(_)
+        )
+    }
+}
+
 impl Revoker {
     pub(crate) fn new(node: &Node, logins: &Arc<Logins>) -> Self {
+        let journal = node.config().data_dir.clone().map(Journal::new);
         Self {
             node: node.clone(),
             logins: Arc::clone(logins),
+            journal: journal.map(|journal| Arc::new(Mutex::new(journal))),
             writer: Arc::new(Semaphore::new(1)),
         }
     }
@@ -78,65 +129,110 @@ impl Revoker {
     /// Loads the stored revocations, and exchanges revocations with peers for as long as the node runs.
     pub(crate) async fn start(&self) {
         if let Err(error) = self.load().await {
-            warn!("cannot read {FILE}, so only peers can restore its revocations: {error}");
+            warn!("cannot load the stored revocations: {error}");
         }
-        self.node.spawn(self.clone().accept(self.node.calls()));
-        self.node.spawn(self.clone().list(self.node.calls()));
-        self.node.spawn(self.clone().catch_up());
+        let node = &self.node;
+        node.spawn(self.clone().accept::<false>(node.calls()));
+        node.spawn(self.clone().accept::<true>(node.calls()));
+        node.spawn(self.clone().describe_storage(node.calls()));
+        node.spawn(self.clone().list(node.calls()));
+        node.spawn(self.clone().catch_up());
     }
 
-    /// Applies a revocation on all nodes.
-    pub(crate) async fn revoke(&self, token: &str) -> Result<RevocationAnswer, TokenError> {
-        let (
-            Revocation {
-                identity, token, ..
-            },
-            _,
-        ) = self.apply(token)?;
-        let call = &Revoke { token };
-        let peers = self.node.nodes().into_iter();
-        let peers = peers.filter(|peer| peer.run.node != *self.node.name());
-        let sending = iter(peers.collect::<Vec<_>>())
+    /// Applies a revocation on all nodes, and stores it.
+    pub(crate) async fn revoke(&self, token: &str) -> Result<RevocationAnswer, RevokeError> {
+        let revocation = &self.apply(token)?;
+        let sending = iter(self.members())
             .map(|peer| async move {
-                let is_confirmed = peer.live && self.call(&peer.run, call).await == Some(true);
-                (!is_confirmed).then(|| peer.run.node.to_string())
+                let is_confirmed = peer.live && self.send(&peer.run, revocation).await;
+                (peer.run, is_confirmed)
             })
             .buffer_unordered(CALLS_MAX);
-        let (unconfirmed, ()) = tokio::join!(sending.collect::<Vec<_>>(), self.save());
-        Ok(RevocationAnswer {
-            identity,
-            unconfirmed: unconfirmed.into_iter().flatten().collect(),
-        })
-    }
-
-    /// Returns the revocation in a token, and whether it is new.
-    fn apply(&self, token: &str) -> Result<(Revocation, bool), TokenError> {
-        let (revocation, is_new) = self.logins.revoke(token, self.node.unix_time())?;
-        if is_new {
-            let identity = &revocation.identity;
-            info!(identity, "revoked the tokens of a user");
-        }
-        Ok((revocation, is_new))
-    }
-
-    async fn accept(self, mut calls: Calls<Revoke>) {
-        while let Some((Revoke { token }, caller)) = calls.next().await {
-            let applied = self.apply(&token);
-            caller.answer(&applied.is_ok());
-            if let Ok((_, true)) = applied {
-                self.save().await;
+        let (answers, stored) = tokio::join!(sending.collect::<Vec<_>>(), self.store());
+        stored.map_err(RevokeError::NotStored)?;
+        let mut is_stored = self.journal.is_some();
+        let mut unconfirmed = Vec::new();
+        for (peer, is_confirmed) in answers {
+            if !is_confirmed {
+                unconfirmed.push(peer.node.to_string());
+            } else if !is_stored {
+                is_stored = self.call(&peer, &StoresRevocations).await == Some(true);
             }
+        }
+        let answer = RevocationAnswer {
+            identity: revocation.identity.clone(),
+            unconfirmed,
+        };
+        is_stored.then_some(answer).ok_or(RevokeError::NoDataDir)
+    }
+
+    /// Returns the peers that have neither left nor been removed from the cluster.
+    fn members(&self) -> Vec<NodeSummary> {
+        let mut peers = self.node.nodes();
+        peers.retain(|peer| !peer.is_self && !peer.left);
+        if peers.iter().any(|peer| !peer.live) {
+            let mut removed = ListedNode::all(&self.node);
+            removed.retain(|listed| listed.revoked);
+            peers.retain(|peer| removed.iter().all(|one| one.state.node != peer.run.node));
+        }
+        peers
+    }
+
+    /// Returns whether the peer has confirmed the revocation.
+    async fn send(&self, peer: &NodeRun, revocation: &Revocation) -> bool {
+        let token = revocation.token.clone();
+        let answer = match revocation.login {
+            Some(_) => self.call(peer, &Revoke::<true> { token }).await,
+            None => self.call(peer, &Revoke::<false> { token }).await,
+        };
+        answer == Some(true)
+    }
+
+    fn apply(&self, token: &str) -> Result<Revocation, TokenError> {
+        let applied = self.logins.revoke(token, self.node.unix_time());
+        match &applied {
+            Ok((
+                Revocation {
+                    identity, login, ..
+                },
+                true,
+            )) => match login {
+                Some(_) => info!(identity, "revoked a login of a user"),
+                None => info!(identity, "revoked the tokens of a user"),
+            },
+            Err(error @ TokenError::TooManyRevocations) => warn!("refused a revocation: {error}"),
+            _ => {}
+        }
+        Ok(applied?.0)
+    }
+
+    async fn accept<const IS_OF_LOGIN: bool>(self, mut calls: Calls<Revoke<IS_OF_LOGIN>>) {
+        while let Some((Revoke { token }, caller)) = calls.next().await {
+            let is_applied = self.apply(&token).is_ok();
+            let revoker = self.clone();
+            // A slow disk must not delay the next revocation. A link's limit of open calls bounds these tasks.
+            self.node.spawn(async move {
+                let is_confirmed = is_applied && revoker.store().await.is_ok();
+                caller.answer(&is_confirmed);
+            });
+        }
+    }
+
+    async fn describe_storage(self, mut calls: Calls<StoresRevocations>) {
+        while let Some((_, caller)) = calls.next().await {
+            caller.answer(&self.journal.is_some());
         }
     }
 
     async fn list(self, mut calls: Calls<List>) {
         let revocations = self.logins.revocations();
-        while let Some((List { digest, after }, caller)) = calls.next().await {
-            let page = match after.is_empty() && digest == revocations.digest() {
-                true => Vec::new(),
-                false => revocations.page(&after, PAGE_LENGTH),
-            };
-            let page = page.into_iter().map(|one| (one.identity, one.token));
+        while let Some((List { digests, after, .. }, caller)) = calls.next().await {
+            let knows_logins = digests.is_some();
+            let is_wanted = |one: &Revocation| knows_logins || one.login.is_none();
+            let digests = digests.unwrap_or_default();
+            let page = revocations.page(&digests, &after, PAGE_LENGTH, is_wanted);
+            let page = page.iter();
+            let page = page.map(|one| (one.identity.clone(), one.token.clone()));
             caller.answer(&page.collect());
             yield_now().await;
         }
@@ -145,38 +241,40 @@ impl Revoker {
     async fn catch_up(self) {
         let mut pause = FIRST_PAUSE;
         loop {
-            let now = self.node.unix_time();
-            self.logins.revocations().remove_expired(now);
+            let started = Instant::now();
             if let Some(peer) = self.logins.has_keys().then(|| self.any_peer()).flatten() {
-                if self.fetch_from(&peer).await {
-                    self.save().await;
-                }
+                self.fetch_from(&peer).await;
                 pause = PAUSE_MAX.min(2 * pause);
             }
-            sleep(pause).await;
+            // Nodes with different keys never agree, so long comparisons must not run back to back.
+            let rest = pause.max(started.elapsed());
+            // A failure is logged, and the next round tries again.
+            let _ = self.store().await;
+            sleep(rest).await;
         }
     }
 
     fn any_peer(&self) -> Option<NodeRun> {
         let mut peers = self.node.nodes();
-        peers.retain(|peer| peer.live && peer.run.node != *self.node.name());
+        peers.retain(|peer| peer.live && !peer.is_self);
         Some(peers.choose(&mut rand::rng())?.run.clone())
     }
 
-    /// Returns whether the peer had anything new.
-    async fn fetch_from(&self, peer: &NodeRun) -> bool {
+    async fn fetch_from(&self, peer: &NodeRun) {
         let revocations = self.logins.revocations();
         let mut request = List {
-            digest: revocations.digest(),
+            digests: Some(revocations.digests()),
+            digest: Vec::new(),
             after: String::new(),
         };
-        let mut has_learned = false;
         for _ in 0..REVOCATIONS_MAX.div_ceil(PAGE_LENGTH) {
             let page = self.call(peer, &request).await.unwrap_or_default();
             let is_last = page.len() < PAGE_LENGTH;
-            for (identity, token) in page.into_iter().take(PAGE_LENGTH) {
+            // A page exceeds its length by the rest of its last user's revocations.
+            for (identity, token) in page.into_iter().take(2 * PAGE_LENGTH) {
                 if !revocations.has(&identity, &token) {
-                    has_learned |= self.apply(&token).is_ok_and(|(_, is_new)| is_new);
+                    // The peer may have keys that this node lacks.
+                    let _ = self.apply(&token);
                     yield_now().await;
                 }
                 request.after = identity;
@@ -185,7 +283,6 @@ impl Revoker {
                 break;
             }
         }
-        has_learned
     }
 
     async fn call<C: Call>(&self, peer: &NodeRun, call: &C) -> Option<C::Answer> {
@@ -195,48 +292,41 @@ impl Revoker {
         timeout(WAIT_MAX, answer).await.ok()?.ok()
     }
 
-    /// Loads the stored revocations without verifying them again, because the keys that signed them
-    /// may not be known yet.
-    async fn load(&self) -> anyhow::Result<()> {
-        let Some(directory) = &self.node.config().data_dir else {
-            return Ok(());
-        };
-        let path = directory.join(FILE);
-        let json = match spawn_blocking(|| std::fs::read(path)).await? {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            json => json?,
-        };
-        for revocation in serde_json::from_slice::<Vec<Revocation>>(&json)? {
-            self.logins.revocations().insert(&revocation)?;
-        }
-        Ok(())
+    async fn load(&self) -> io::Result<()> {
+        let now = self.node.unix_time();
+        let loading = self.with_journal(move |journal, logins| {
+            journal.load(logins.revocations(), now);
+            Ok(())
+        });
+        loading.await
     }
 
-    /// Writes the whole list. A disk that hangs delays the caller by at most [`WAIT_MAX`].
-    async fn save(&self) {
-        let Some(directory) = self.node.config().data_dir.clone() else {
-            return;
+    /// Stores all new revocations. A disk that hangs delays the caller by at most [`WAIT_MAX`].
+    async fn store(&self) -> io::Result<()> {
+        let storing = self.with_journal(|journal, logins| journal.store(logins.revocations()));
+        let too_slow = |_| Err(io::Error::other("the disk is too slow"));
+        let stored = timeout(WAIT_MAX, storing).await.unwrap_or_else(too_slow);
+        stored.inspect_err(|error| warn!("cannot store the revocations: {error}"))
+    }
+
+    /// Does blocking work on the journal, if the node has one.
+    async fn with_journal(
+        &self,
+        work: impl FnOnce(&mut Journal, &Logins) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let Some(journal) = self.journal.clone() else {
+            return Ok(());
         };
+        let turn = Arc::clone(&self.writer).acquire_owned().await;
         let logins = Arc::clone(&self.logins);
-        let saving = async {
-            let turn = Arc::clone(&self.writer).acquire_owned().await;
-            let writing = spawn_blocking(move || {
-                let all = logins.revocations().page("", REVOCATIONS_MAX);
-                let json = serde_json::to_vec(&all).expect("it has only texts and numbers");
-                if let Err(error) = files::write(&directory, &[(FILE, &json, PRIVATE)], true) {
-                    warn!("cannot store the revocations: {}", with_cause(&error));
-                }
-                drop(turn);
-            });
-            writing.await
-        };
-        if timeout(WAIT_MAX, saving).await.is_err() {
-            warn!("the disk is too slow to store the revocations");
-        }
+        let working = spawn_blocking(move || {
+            let _turn = turn;
+            work(&mut journal.lock(), &logins)
+        });
+        working.await?
     }
 }
 
-const FILE: &str = "revoked-users.json";
 const PAGE_LENGTH: usize = 100;
 /// How many peers are called at once.
 const CALLS_MAX: usize = 64;

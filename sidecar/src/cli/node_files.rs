@@ -44,6 +44,7 @@ pub(crate) const LASTING_DATA: &[&str] = &[
     "history.0",
     "history.1",
     "kept",
+    "revocations.jsonl",
     "revoked-users.json",
     "schemas.jsonl",
 ];

@@ -85,6 +85,32 @@ pub struct CheckupAnswer {
     /// The files that it could not load at their last reload: `settings`, `tls_dir` or `gateway.tls`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_reloads: Vec<String>,
+    /// Its token keys whose key set cannot be fetched, has no usable key, or has a key that cannot be read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faulty_key_sets: Vec<KeySetAnswer>,
+}
+
+/// The faults of one entry of `token_keys`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[schemars(inline)]
+pub struct KeySetAnswer {
+    /// The name of the entry.
+    pub name: String,
+    /// How many of its keys can verify tokens.
+    pub usable_keys: usize,
+    /// Why the last fetch from `jwks_url` has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fetch_problem: Option<String>,
+    /// The `kid`, or else the position, of each key for signatures that the node cannot read.
+    pub unreadable_keys: Vec<String>,
+}
+
+impl KeySetAnswer {
+    /// Whether the set cannot be fetched, or admits nobody.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.fetch_problem.is_some() || self.usable_keys == 0
+    }
 }
 
 /// A claim that has standbys but no holder.
@@ -224,6 +250,7 @@ impl CheckupAnswer {
             client_certificate: None,
             settings_needing_restart: Vec::new(),
             failed_reloads: Vec::new(),
+            faulty_key_sets: Vec::new(),
             last_pause: node.stats().membership.last_pause.map(|pause| PauseAnswer {
                 length_ms: u64::try_from(pause.length.as_millis()).unwrap_or(u64::MAX),
                 seconds_ago: pause.ended_at.elapsed().as_secs(),

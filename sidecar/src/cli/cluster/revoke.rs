@@ -1,9 +1,9 @@
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use jsonwebtoken::Algorithm::{self, ES256, ES384, EdDSA, HS256, RS256};
 use jsonwebtoken::{EncodingKey, Header};
 use reqwest::Method;
@@ -18,8 +18,11 @@ use crate::cli::output::first_of;
 
 /// End a user's connections on all nodes, and keep the user's present tokens out
 ///
-/// The command signs a revocation with one of the nodes' token keys. Tokens with a later `iat` stay valid.
-/// It fails if a node has not confirmed. A node that was only unreachable gets the revocation later.
+/// The command signs a revocation with one of the nodes' token keys. The revocation lasts as long as a token
+/// can, and tokens with a later `iat` stay valid. With --sid or --jti, it revokes only one login.
+///
+/// The command fails if the revocation is not stored, or if a node that has not left has not confirmed it.
+/// A node that was only unreachable gets the revocation later.
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
     /// The `sub` of the user's tokens, neither encoded nor with a `user_prefix`
@@ -27,9 +30,12 @@ pub(crate) struct RevokeArgs {
     /// The file with the secret of a token key, or with its private key in PEM
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// How long nodes keep the tokens out. Choose more than the lifetime of a token
-    #[arg(long = "for", value_name = "TIME", default_value = "1d", value_parser = humantime::parse_duration)]
-    lifetime: Duration,
+    /// Revoke only the user's tokens with this `sid`, such as those of one device
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    sid: Option<String>,
+    /// Revoke only the user's token with this `jti`
+    #[arg(long, value_name = "ID", conflicts_with = "sid", value_parser = NonEmptyStringValueParser::new())]
+    jti: Option<String>,
     /// The `issuer` of the key, if it has one
     #[arg(long, value_name = "ISS")]
     issuer: Option<String>,
@@ -54,7 +60,11 @@ pub(crate) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
         .http
         .one::<RevocationAnswer>(Method::POST, &["v1", "revocations"], &[], Some(&body))
         .await?;
-    answer.print(|revoked| format!("Revoked the tokens of {}.\n", revoked.identity))?;
+    let what = match args.sid.is_some() || args.jti.is_some() {
+        true => "one login",
+        false => "the tokens",
+    };
+    answer.print(|revoked| format!("Revoked {what} of {}.\n", revoked.identity))?;
     let unconfirmed = answer.value.unconfirmed;
     ensure!(
         unconfirmed.is_empty(),
@@ -66,9 +76,15 @@ pub(crate) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
 
 fn claims(args: &RevokeArgs) -> Value {
     let now = SystemNet.unix_time().as_secs_f64();
-    let expiry = now + args.lifetime.as_secs_f64();
+    let expiry = now + LIFETIME_SECONDS;
     let mut claims = json!({ "sub": args.subject, "iat": now, "exp": expiry });
-    for (name, value) in [("iss", &args.issuer), ("aud", &args.audience)] {
+    let optional = [
+        ("iss", &args.issuer),
+        ("aud", &args.audience),
+        ("sid", &args.sid),
+        ("jti", &args.jti),
+    ];
+    for (name, value) in optional {
         if let Some(value) = value {
             claims[name] = value.as_str().into();
         }
@@ -104,5 +120,7 @@ fn interpretations(key: &str) -> Option<Vec<EncodingKey>> {
     ])
 }
 
+/// Only nodes of release 0.6 read the `exp` of a revocation, and they refuse one that is much later.
+const LIFETIME_SECONDS: f64 = 365.0 * 86_400.0;
 /// Where PKCS #8 has the PKCS #1 form of an RSA key, which is the only form that the signer reads.
 const RSA_KEY_OFFSET: usize = 26;

@@ -9,7 +9,7 @@ use tidings::Pattern;
 use tidings::access::User;
 
 use super::error::TokenError;
-use super::revocations::Revocation;
+use super::revocations::{CLOCK_SKEW_MAX, LIFETIME_MAX, LoginId, RETENTION, Revocation};
 
 /// The content of a valid token.
 #[derive(Debug, Clone)]
@@ -19,6 +19,8 @@ pub(crate) struct TokenContent {
     /// The time since the Unix epoch.
     pub(super) expires_at: Duration,
     pub(super) issued_at: Option<Duration>,
+    /// Its `sid` and its `jti`, if it has them.
+    pub(super) login_ids: Vec<LoginId>,
 }
 
 /// The name of a role, and the patterns to which a token limits it.
@@ -46,35 +48,30 @@ impl ContentRules {
         issuer.is_none_or(|issuer| claims.get("iss").is_some_and(|claim| claim == issuer))
     }
 
-    /// Reads the claims of this token as a revocation.
+    /// Reads the claims of this token as a revocation. Its `exp` is ignored, because the revoked tokens may last longer.
     pub(super) fn revocation(
         &self,
         token: &str,
         claims: &Map<String, Value>,
         now: Duration,
     ) -> Result<Revocation, TokenError> {
+        self.check(claims, now)?;
         let issued_at = claims.get("iat").and_then(time);
+        let accepted = now.saturating_sub(RETENTION)..=now + CLOCK_SKEW_MAX;
         Ok(Revocation {
-            expires_at: self.check(claims, now)?,
             issued_at: issued_at
-                .filter(|at| *at <= now + CLOCK_SKEW_MAX)
+                .filter(|at| accepted.contains(at))
                 .ok_or(BAD_ISSUE)?,
+            login: login_ids(claims).next().transpose()?,
             identity: self.user(claims).ok_or(BAD_USER)?.identity().to_owned(),
             token: token.to_owned(),
         })
     }
 
-    /// Checks the claims that all kinds of tokens have, and returns the expiry.
-    fn check(&self, claims: &Map<String, Value>, now: Duration) -> Result<Duration, TokenError> {
+    /// Checks the claims that all kinds of tokens have.
+    fn check(&self, claims: &Map<String, Value>, now: Duration) -> Result<(), TokenError> {
         if !self.accepts_issuer(claims) {
             return Err(TokenError::Issuer);
-        }
-        let expires_at = claims.get("exp").and_then(time);
-        let expires_at = expires_at
-            .filter(|at| *at <= now + LIFETIME_MAX)
-            .ok_or(BAD_EXPIRY)?;
-        if expires_at <= now {
-            return Err(TokenError::Expired);
         }
         if let Some(start) = claims.get("nbf")
             && time(start).ok_or(BAD_START)? > now + CLOCK_SKEW_MAX
@@ -84,7 +81,7 @@ impl ContentRules {
         if !is_for(claims.get("aud"), self.audience.as_deref()) {
             return Err(TokenError::Audience);
         }
-        Ok(expires_at)
+        Ok(())
     }
 
     fn user(&self, claims: &Map<String, Value>) -> Option<User> {
@@ -131,7 +128,17 @@ impl TokenContent {
         roles: &BTreeSet<String>,
         now: Duration,
     ) -> Result<Self, TokenError> {
-        let expires_at = rules.check(claims, now)?;
+        rules.check(claims, now)?;
+        let issued_at = claims.get("iat").and_then(time);
+        // Measure from `iat` too, or a token that was signed for two years would outlast its revocation.
+        let expiry_max = issued_at.map_or(now, |at| at.min(now)) + LIFETIME_MAX;
+        let expires_at = claims.get("exp").and_then(time);
+        let expires_at = expires_at
+            .filter(|at| *at <= expiry_max)
+            .ok_or(BAD_EXPIRY)?;
+        if expires_at <= now {
+            return Err(TokenError::Expired);
+        }
         let list = |name| claims.get(name).map(patterns).transpose();
         Ok(Self {
             user: rules.user(claims).ok_or(BAD_USER)?,
@@ -142,9 +149,25 @@ impl TokenContent {
                 work: list("work")?,
             },
             expires_at,
-            issued_at: claims.get("iat").and_then(time),
+            issued_at,
+            login_ids: login_ids(claims).flatten().collect(),
         })
     }
+}
+
+/// Reads `sid`, and then `jti`. A revocation with both names the session, because many libraries add a `jti`
+/// to whatever they sign.
+fn login_ids(claims: &Map<String, Value>) -> impl Iterator<Item = Result<LoginId, TokenError>> {
+    let read = |name: &str| {
+        claims.get(name).map(|claim| match claim {
+            Value::String(text) if !text.is_empty() => Ok(text.clone()),
+            Value::Number(number) => Ok(number.to_string()),
+            _ => Err(BAD_LOGIN),
+        })
+    };
+    let sid = read("sid").map(|text| text.map(LoginId::Sid));
+    let jti = read("jti").map(|text| text.map(LoginId::Jti));
+    sid.into_iter().chain(jti)
 }
 
 fn time(seconds: &Value) -> Option<Duration> {
@@ -166,11 +189,14 @@ fn patterns(claim: &Value) -> Result<Vec<Pattern>, TokenError> {
         .ok_or(BAD_PATTERNS)
 }
 
-const BAD_EXPIRY: TokenError =
-    TokenError::Claim("`exp` as a number of seconds since 1970, at most a year ahead");
+const BAD_EXPIRY: TokenError = TokenError::Claim(
+    "`exp` as a number of seconds since 1970, at most a year ahead and a year after `iat`",
+);
 const BAD_START: TokenError = TokenError::Claim("`nbf` as a number of seconds since 1970");
-const BAD_ISSUE: TokenError =
-    TokenError::Claim("`iat` as a number of seconds since 1970, not in the future");
+const BAD_ISSUE: TokenError = TokenError::Claim(
+    "`iat` as a number of seconds since 1970, neither in the future nor more than a year ago",
+);
+const BAD_LOGIN: TokenError = TokenError::Claim("`sid` or `jti` as a string that is not empty");
 const BAD_USER: TokenError =
     TokenError::Claim("`sub` as a string that has 1 to 123 bytes when percent-encoded");
 const BAD_ROLE: TokenError =
@@ -179,6 +205,3 @@ const BAD_PATTERNS: TokenError =
     TokenError::Claim("`publish`, `subscribe` and `work` as lists of up to 64 valid patterns");
 
 const PATTERNS_MAX: usize = 64;
-/// This also catches an expiry in milliseconds, which would never come.
-const LIFETIME_MAX: Duration = Duration::from_secs(366 * 86_400);
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);

@@ -33,6 +33,10 @@ pub(crate) enum TokenError {
     KeyRemoved,
     #[error("the token has been revoked")]
     Revoked,
+    #[error(
+        "tokens of the user have been revoked, and this one has no `iat` to show that it is newer"
+    )]
+    RevokedWithoutIssueTime,
     #[error("this node has no room for further revocations until some have expired")]
     TooManyRevocations,
     #[error("a configured identity has the same name as the user of the token")]

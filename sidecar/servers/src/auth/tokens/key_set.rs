@@ -3,7 +3,7 @@
 //! Only the settings and the policy name URLs. One task fetches each URL, and pauses for
 //! [`FETCH_PAUSE`] after each attempt, so tokens can bring a fetch forward but cannot cause more. After
 //! a failed fetch, the previous keys stay in force. The data directory has them for the next run, which
-//! reads them only if its first fetch fails, because the provider may have withdrawn them meanwhile.
+//! uses them until its first fetch succeeds.
 
 use std::collections::HashMap;
 use std::fs;
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::verifying_key::{self, VerifyingKey};
+use super::verifying_key::{self, ParsedKeys, VerifyingKey};
 use crate::log::with_cause;
 use crate::tls;
 use crate::tls::files::{self, PRIVATE};
@@ -38,12 +38,13 @@ pub(super) struct KeySet {
     wanted: Notify,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    keys: Arc<[VerifyingKey]>,
+#[derive(Debug, Clone, Default)]
+pub(super) struct State {
+    pub(super) keys: ParsedKeys,
     /// When the last finished fetch began.
-    attempted_at: Option<Instant>,
-    has_failed: bool,
+    pub(super) attempted_at: Option<Instant>,
+    /// Why that fetch has failed.
+    pub(super) problem: Option<String>,
 }
 
 /// The sets that the keys in force name by URL. They outlast a change of the rules.
@@ -68,14 +69,18 @@ struct StoredSet {
 }
 
 impl KeySet {
-    pub(super) fn new(keys: Vec<VerifyingKey>) -> Self {
+    pub(super) fn new(keys: ParsedKeys) -> Self {
         let set = Self::default();
-        set.state.send_modify(|state| state.keys = keys.into());
+        set.state.send_modify(|state| state.keys = keys);
         set
     }
 
     pub(super) fn keys(&self) -> Arc<[VerifyingKey]> {
-        Arc::clone(&self.state.borrow().keys)
+        Arc::clone(&self.state.borrow().keys.usable)
+    }
+
+    pub(super) fn status(&self) -> State {
+        self.state.borrow().clone()
     }
 
     pub(super) fn has(&self, key_name: Option<&str>) -> bool {
@@ -89,7 +94,7 @@ impl KeySet {
         self.wanted.notify_one();
         let mut states = self.state.subscribe();
         let settled = states.wait_for(|state| state.has(key_name) || state.attempted_at > asked_at);
-        matches!(timeout(WAIT_MAX, settled).await, Ok(Ok(state)) if !state.has_failed)
+        matches!(timeout(WAIT_MAX, settled).await, Ok(Ok(state)) if state.problem.is_none())
     }
 
     async fn follow(
@@ -98,34 +103,36 @@ impl KeySet {
         mut stored: StoredSet,
         on_change: impl Fn() + Clone + Send + 'static,
     ) {
+        if let Some(keys) = stored.load().await {
+            self.state.send_modify(|state| state.keys = keys);
+        }
         loop {
             let attempted_at = Some(Instant::now());
-            let is_first = self.state.borrow().attempted_at.is_none();
-            let fetched = fetch(url).await;
-            let has_failed = fetched.is_err();
-            let keys = match fetched {
+            let known = self.status().keys;
+            let (keys, problem) = match fetch(url).await {
                 Ok((keys, json)) => {
                     stored.save(json);
-                    keys.into()
+                    (keys, None)
                 }
                 Err(error) => {
                     warn!(%url, "cannot fetch a key set, so its known keys stay in force: {error:#}");
-                    match is_first {
-                        true => stored.load().await.unwrap_or_default().into(),
-                        false => self.keys(),
-                    }
+                    (known.clone(), Some(format!("{error:#}")))
                 }
             };
-            let has_changed = keys != self.keys();
-            if keys.is_empty() && !has_failed {
+            let has_failed = problem.is_some();
+            let has_changed = keys.usable != known.usable;
+            if !keys.unreadable.is_empty() && keys.unreadable != known.unreadable {
+                warn!(%url, keys = ?keys.unreadable, "cannot read some keys of a key set, so their tokens are refused");
+            }
+            if keys.usable.is_empty() && !has_failed {
                 warn!(%url, "a key set has no public key for signatures, so it admits nobody");
             } else if has_changed {
-                info!(%url, keys = keys.len(), "a key set has changed");
+                info!(%url, keys = keys.usable.len(), "a key set has changed");
             }
             self.state.send_replace(State {
                 keys,
                 attempted_at,
-                has_failed,
+                problem,
             });
             if has_changed {
                 // The callback may end many logins, which takes time. The blocking task fails only
@@ -152,7 +159,7 @@ impl StoredSet {
     }
 
     /// A damaged file counts as a missing one, and the next successful fetch replaces it.
-    async fn load(&self) -> Option<Vec<VerifyingKey>> {
+    async fn load(&self) -> Option<ParsedKeys> {
         let path = self.directory.as_ref()?.join(&self.name);
         let reading = timeout(WAIT_MAX, spawn_blocking(|| fs::read(path)));
         verifying_key::parse_set(&reading.await.ok()?.ok()?.ok()?).ok()
@@ -178,7 +185,12 @@ impl StoredSet {
 
 impl State {
     fn has(&self, key_name: Option<&str>) -> bool {
-        key_name.is_some() && self.keys.iter().any(|key| key.name.as_deref() == key_name)
+        key_name.is_some()
+            && self
+                .keys
+                .usable
+                .iter()
+                .any(|key| key.name.as_deref() == key_name)
     }
 }
 
@@ -234,7 +246,7 @@ pub(super) fn is_loopback(url: &Url) -> bool {
 }
 
 /// Returns the keys, and the JSON that has them.
-async fn fetch(url: &Url) -> anyhow::Result<(Vec<VerifyingKey>, Vec<u8>)> {
+async fn fetch(url: &Url) -> anyhow::Result<(ParsedKeys, Vec<u8>)> {
     let mut client = Client::builder()
         // A redirect could lead to plain HTTP, or to a service inside the node's network.
         .redirect(Policy::none())
@@ -246,11 +258,13 @@ async fn fetch(url: &Url) -> anyhow::Result<(Vec<VerifyingKey>, Vec<u8>)> {
     if url.scheme() == "https" {
         client = client.use_preconfigured_tls(spawn_blocking(tls::client::config).await??);
     }
-    let mut answer = client.build()?.get(url.clone()).send().await?;
+    // Checkups show the error, and the URL may have a secret in its query.
+    let answer = client.build()?.get(url.clone()).send().await;
+    let mut answer = answer.map_err(reqwest::Error::without_url)?;
     let status = answer.status();
     ensure!(status.is_success(), "the provider answers {status}");
     let mut body = Vec::new();
-    while let Some(chunk) = answer.chunk().await? {
+    while let Some(chunk) = answer.chunk().await.map_err(reqwest::Error::without_url)? {
         body.extend(chunk);
         ensure!(body.len() <= BYTES_MAX, "it is larger than 256 KiB");
     }

@@ -16,7 +16,8 @@ use super::error::TokenError;
 use super::jwt::{Jwt, algorithm_named};
 use super::key_set::{self, KeySet, RemoteSets};
 use super::revocations::Revocation;
-use super::verifying_key::{self, Fingerprint, VerifyingKey};
+use super::verifying_key::{self, Fingerprint, ParsedKeys, VerifyingKey};
+use crate::api::KeySetAnswer;
 use crate::auth::config::IdentitiesConfig;
 
 /// A key with which an application signs the tokens of its users: an entry of `[[token_keys]]`.
@@ -186,13 +187,13 @@ impl TokenKeyConfig {
     }
 
     /// Returns the keys that are known without a fetch.
-    fn keys(&self) -> Result<Vec<VerifyingKey>, &'static str> {
+    fn keys(&self) -> Result<ParsedKeys, &'static str> {
         match (&self.secret, &self.public_key, &self.jwks, &self.jwks_url) {
             (Some(secret), None, None, None) => match verifying_key::parse_secret(secret) {
                 Err(_) if is_variable(secret) => Err(VARIABLE),
-                parsed => Ok(vec![parsed?]),
+                parsed => Ok(parsed?.into()),
             },
-            (None, Some(text), None, None) => Ok(vec![verifying_key::parse_public(text)?]),
+            (None, Some(text), None, None) => Ok(verifying_key::parse_public(text)?.into()),
             (None, None, Some(json), None) if verifying_key::set_has_private_key(json) => {
                 Err("the key set has a private key or a secret; give nodes only public keys")
             }
@@ -201,7 +202,7 @@ impl TokenKeyConfig {
             (None, None, None, Some(_)) if self.issuer.is_none() => {
                 Err("a key with `jwks_url` needs `issuer`, which is the `iss` of its tokens")
             }
-            (None, None, None, Some(_)) => Ok(Vec::new()),
+            (None, None, None, Some(_)) => Ok(ParsedKeys::default()),
             _ => Err("set exactly one of `secret`, `public_key`, `jwks` and `jwks_url`"),
         }
     }
@@ -293,7 +294,7 @@ impl TokenKey {
         let url = config.jwks_url.as_deref().map(key_set::parse_url);
         let algorithm = config.algorithm.as_deref().map(|name| {
             let named = algorithm_named(name);
-            match keys.first().filter(|_| config.jwks.is_none()) {
+            match keys.usable.first().filter(|_| config.jwks.is_none()) {
                 Some(VerifyingKey { fitting, .. }) => named
                     .filter(|named| fitting.contains(named))
                     .ok_or_else(|| format!("the algorithm of this key must be one of {fitting:?}")),
@@ -351,6 +352,22 @@ impl TokenKey {
             ),
             _ => None,
         }
+    }
+
+    /// Returns what is wrong with the keys of this entry, if anything is.
+    pub(super) fn faults(&self) -> Option<KeySetAnswer> {
+        let status = self.keys.status();
+        let keys = status.keys.usable.iter();
+        let usable = keys.filter(|key| key.algorithm(self.algorithm).is_some());
+        let answer = KeySetAnswer {
+            name: self.name.clone(),
+            usable_keys: usable.count(),
+            fetch_problem: status.problem,
+            unreadable_keys: status.keys.unreadable,
+        };
+        let is_pending = self.url.is_some() && status.attempted_at.is_none();
+        let is_faulty = answer.is_failing() || !answer.unreadable_keys.is_empty();
+        (is_faulty && !is_pending).then_some(answer)
     }
 
     /// Whether this entry still has the key that once verified a token.

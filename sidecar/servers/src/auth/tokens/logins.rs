@@ -25,6 +25,7 @@ use super::key_set::RemoteSets;
 use super::keys::KeyId;
 use super::revocations::{Revocation, Revocations};
 use super::rules::TokenRules;
+use crate::api::KeySetAnswer;
 
 /// The logins of a node. The limits of connections and sessions bound them, because a login that has
 /// neither is removed within [`CHECK_INTERVAL`].
@@ -66,6 +67,9 @@ pub(crate) enum LoginKind {
 #[derive(Debug)]
 struct State {
     token: Arc<Token>,
+    /// The last [`SPARES_MAX`] tokens with another `sid` or `jti` that have shared the login. One of them takes
+    /// over if `token` is revoked, so that a user who signs out on one device stays signed in on the others.
+    spares: Vec<Arc<Token>>,
     rights: Rights,
 }
 
@@ -132,6 +136,7 @@ impl Logins {
             kind,
             state: Mutex::new(State {
                 token: Arc::clone(&token),
+                spares: Vec::new(),
                 rights,
             }),
             ended: OnceLock::new(),
@@ -177,7 +182,7 @@ impl Logins {
         now: Duration,
     ) -> Result<(Revocation, bool), TokenError> {
         let revocation = self.rules.load().keys.verify_revocation(token, now)?;
-        let is_new = self.revocations.insert(&revocation)?;
+        let is_new = self.revocations.insert(&revocation, now)?;
         let by_identity = self.by_identity.lock();
         let of_user = by_identity.get(&*revocation.identity);
         let logins = of_user.map(|of_user| of_user.logins.clone());
@@ -188,6 +193,12 @@ impl Logins {
 
     pub(crate) fn revocations(&self) -> &Revocations {
         &self.revocations
+    }
+
+    /// Returns the key sets that cannot be fetched, or have a key that cannot be read.
+    pub(crate) fn faulty_key_sets(&self) -> Vec<KeySetAnswer> {
+        let rules = self.rules.load();
+        rules.keys.0.iter().filter_map(|key| key.faults()).collect()
     }
 
     pub(crate) fn has_keys(&self) -> bool {
@@ -216,7 +227,10 @@ impl Logins {
         for login in logins {
             let mut state = login.state.lock();
             let token = state.token.clone();
-            if let Err(cause) = login.apply(&mut state, token, &self.rules.load()) {
+            let rules = self.rules.load();
+            if let Err(cause) = login.apply(&mut state, token, &rules)
+                && !(cause == TokenError::Revoked && login.apply_spare(&mut state, &rules))
+            {
                 login.ended.get_or_init(|| cause);
                 login.access.withdraw();
             }
@@ -312,10 +326,21 @@ impl Login {
             && self.ended().is_none()
             && state.rights == *rights
             && state.token.claims.role == token.claims.role;
-        if is_shared && token.expiry.unix >= state.token.expiry.unix {
-            state.token = Arc::clone(token);
+        if is_shared {
+            state.add(Arc::clone(token));
         }
         is_shared
+    }
+
+    /// Continues with the longest-lasting spare token that the rules allow. Returns false if there is none.
+    fn apply_spare(&self, state: &mut State, rules: &TokenRules) -> bool {
+        state.spares.sort_by_key(|spare| spare.expiry.unix);
+        while let Some(spare) = state.spares.pop() {
+            if self.apply(state, spare, rules).is_ok() {
+                return true;
+            }
+        }
+        false
     }
 
     fn apply(
@@ -334,8 +359,26 @@ impl Login {
         if rights != state.rights {
             self.access.change_rights(rights.clone());
         }
-        *state = State { token, rights };
+        state.token = token;
+        state.rights = rights;
         Ok(())
+    }
+}
+
+impl State {
+    /// Keeps the token that lasts longer in force, and the other token as a spare.
+    fn add(&mut self, mut token: Arc<Token>) {
+        if token.expiry.unix >= self.token.expiry.unix {
+            std::mem::swap(&mut self.token, &mut token);
+        }
+        let ids = &token.claims.login_ids;
+        if *ids != self.token.claims.login_ids {
+            self.spares.retain(|spare| spare.claims.login_ids != *ids);
+            if self.spares.len() == SPARES_MAX {
+                self.spares.remove(0);
+            }
+            self.spares.push(token);
+        }
     }
 }
 
@@ -365,7 +408,7 @@ impl AcceptedToken {
             .or(of_key)
             .or(rules
                 .revocations
-                .check(&claims.user, claims.issued_at)
+                .check(&claims.user, claims.issued_at, &claims.login_ids)
                 .err())
             .or(has_expired.then_some(TokenError::Expired))
     }
@@ -380,6 +423,7 @@ impl Expiry {
 
 /// How often tokens are checked. A timer for each token would miss a jump of the wall clock.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SPARES_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {

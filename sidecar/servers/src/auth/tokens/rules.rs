@@ -47,7 +47,8 @@ impl TokenRules {
             role: narrowed,
             ..
         } = claims;
-        self.revocations.check(user, claims.issued_at)?;
+        self.revocations
+            .check(user, claims.issued_at, &claims.login_ids)?;
         let key = self.key_for(&narrowed.name, key)?;
         let role = self.roles.get(&narrowed.name).ok_or(TokenError::Role)?;
         if self.identities.contains(user.identity()) {

@@ -2,6 +2,7 @@
 //! algorithms that fit each key.
 
 use std::fmt;
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -30,6 +31,14 @@ pub(super) struct VerifyingKey {
     /// The fitting algorithms that the `alg`, `use` and `key_ops` of a JWK allow.
     allowed: &'static [Algorithm],
     key: DecodingKey,
+}
+
+/// The content of a key set, or a single key.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ParsedKeys {
+    pub(super) usable: Arc<[VerifyingKey]>,
+    /// The names of up to [`SET_KEYS_MAX`] keys that are meant for signatures, but that this node cannot use.
+    pub(super) unreadable: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +85,15 @@ impl fmt::Debug for VerifyingKey {
     }
 }
 
+impl From<VerifyingKey> for ParsedKeys {
+    fn from(key: VerifyingKey) -> Self {
+        Self {
+            usable: Arc::new([key]),
+            unreadable: Vec::new(),
+        }
+    }
+}
+
 impl Fingerprint {
     pub(super) fn of(bytes: &[u8]) -> Self {
         let hash = digest(&SHA256, bytes);
@@ -102,21 +120,43 @@ pub(super) fn parse_secret(secret: &str) -> Result<VerifyingKey, &'static str> {
 }
 
 /// Skips the keys that this node cannot use for signatures, as section 5 of RFC 7517 asks.
-pub(super) fn parse_set(json: &[u8]) -> Result<Vec<VerifyingKey>, &'static str> {
+pub(super) fn parse_set(json: &[u8]) -> Result<ParsedKeys, &'static str> {
     let set: Value = serde_json::from_slice(json).unwrap_or_default();
     let jwks = set["keys"].as_array();
     let jwks = jwks.ok_or("this is not a key set, which is a JSON object with a list `keys`")?;
-    let public = jwks.iter().filter(|jwk| !is_private(jwk));
-    let keys = public.filter_map(|jwk| {
-        let mut key = from_jwk(jwk).filter(|key| !key.allowed.is_empty())?;
-        key.name = jwk["kid"].as_str().map(str::to_owned);
-        Some(key)
-    });
-    let keys: Vec<_> = keys.collect();
-    match keys.len() <= SET_KEYS_MAX {
-        true => Ok(keys),
-        false => Err("a key set may have only 64 keys"),
+    let mut usable = Vec::new();
+    let mut unreadable = Vec::new();
+    for (jwk, number) in jwks.iter().zip(1_usize..) {
+        let name = jwk["kid"].as_str().map(str::to_owned);
+        match from_jwk(jwk).filter(|key| !key.allowed.is_empty() && !is_private(jwk)) {
+            Some(key) => usable.push(VerifyingKey { name, ..key }),
+            None if is_for_signatures(jwk) && unreadable.len() < SET_KEYS_MAX => {
+                unreadable.push(match name {
+                    Some(name) => name.chars().take(NAME_LENGTH_MAX).collect(),
+                    None => format!("number {number}"),
+                });
+            }
+            None => {}
+        }
     }
+    if usable.len() > SET_KEYS_MAX {
+        return Err("a key set may have only 64 keys");
+    }
+    Ok(ParsedKeys {
+        usable: usable.into(),
+        unreadable,
+    })
+}
+
+/// Providers publish their keys for encryption in the same set.
+fn is_for_signatures(jwk: &Value) -> bool {
+    let operations = jwk["key_ops"].as_array();
+    let algorithm = jwk["alg"].as_str().unwrap_or_default();
+    jwk["use"].as_str().is_none_or(|purpose| purpose == "sig")
+        && operations.is_none_or(|operations| operations.contains(&"verify".into()))
+        && !["RSA-OAEP", "RSA1_5", "ECDH-"]
+            .iter()
+            .any(|family| algorithm.starts_with(family))
 }
 
 pub(super) fn set_has_private_key(json: &str) -> bool {
@@ -200,10 +240,7 @@ fn from_jwk(jwk: &Value) -> Option<VerifyingKey> {
         let algorithm = key.fitting.iter().find(|fits| Some(**fits) == named);
         key.allowed = algorithm.map_or(&[], std::slice::from_ref);
     }
-    let operations = jwk["key_ops"].as_array();
-    if jwk["use"].as_str().is_some_and(|purpose| purpose != "sig")
-        || operations.is_some_and(|operations| !operations.contains(&"verify".into()))
-    {
+    if !is_for_signatures(jwk) {
         key.allowed = &[];
     }
     Some(key)
@@ -230,5 +267,7 @@ fn rsa(modulus: &[u8], exponent: &[u8]) -> Option<VerifyingKey> {
 
 /// Bounds the work for a token without a `kid`, which is tried with every key.
 const SET_KEYS_MAX: usize = 64;
+/// How much of the `kid` of an unreadable key is reported.
+const NAME_LENGTH_MAX: usize = 100;
 /// A short secret is unsafe, because any user can test guesses offline against their own token.
 const SECRET_BYTES_MIN: usize = 32;

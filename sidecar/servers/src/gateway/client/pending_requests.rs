@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::missed_changes;
 use crate::api::WatchAnswer;
-use crate::auth::{REVOCATION_BYTES_MAX, TokenError};
+use crate::auth::REVOCATION_BYTES_MAX;
 use crate::common::watch_feed::WatchFeed;
 use crate::gateway::context::GatewayContext;
 use crate::gateway::protocol::op::NO_SERVICE;
@@ -270,7 +270,7 @@ fn revoke(revoker: Revoker, payload: &[u8]) -> Next {
     once(async move {
         let (code, error) = match revoker.revoke(&token).await {
             Ok(answer) => return to_json(&answer),
-            Err(error @ TokenError::TooManyRevocations) => ("busy", error),
+            Err(error) if error.is_temporary() => ("busy", error),
             Err(error) => ("invalid", error),
         };
         json!({ "error": error.to_string(), "code": code }).to_string()

@@ -12,6 +12,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::metrics_format::{MetricsFormat, to_prometheus};
 use crate::api::jobs_lacking_copies;
+use crate::auth::Logins;
 use crate::gateway::Gateway;
 use crate::http::drops;
 use crate::http::state::HttpState;
@@ -155,6 +156,7 @@ impl Collector for HttpState {
         let help = "Clients and callers that did not show who they are";
         let failures = self.identities.failures();
         to.counter("authentication_failures", help, failures)?;
+        to.tokens(self.identities.logins())?;
 
         let again = [
             ("sent", stats.assured_repeated),
@@ -287,6 +289,18 @@ impl Writer<'_> {
             )?;
         }
         Ok(())
+    }
+
+    fn tokens(&mut self, logins: &Logins) -> fmt::Result {
+        let sets = logins.faulty_key_sets();
+        let failing = sets.iter().filter(|set| set.is_failing());
+        let help = "Token keys whose key set cannot be fetched, or has no usable key";
+        self.gauge("key_sets_failing", help, failing.count())?;
+        let unreadable = sets.iter().flat_map(|set| &set.unreadable_keys);
+        let help = "Keys for signatures in key sets that the node cannot read";
+        self.gauge("key_set_unreadable_keys", help, unreadable.count())?;
+        let help = "Revocations of users and logins that the node holds";
+        self.gauge("token_revocations", help, logins.revocations().count())
     }
 
     fn limits(&mut self, reached: &[ReachedLimit], shortages: &[Shortage]) -> fmt::Result {

@@ -69,6 +69,7 @@ async fn check(_: Caller, State(state): State<HttpState>) -> Json<CheckupAnswer>
             .map(Into::into),
         settings_needing_restart: state.reloads.needing_restart(),
         failed_reloads: state.reloads.failed(),
+        faulty_key_sets: state.identities.logins().faulty_key_sets(),
         ..checkup
     })
 }

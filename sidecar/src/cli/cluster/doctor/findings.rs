@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use tidings::claims::WaitCode;
 use tidings::monitoring::{LinkPath, OpenPorts, SOCKET_BUFFER_BYTES};
-use tidings_servers::api::{CertificateAnswer, CheckupAnswer, WaitingClaimAnswer};
+use tidings_servers::api::{CertificateAnswer, CheckupAnswer, KeySetAnswer, WaitingClaimAnswer};
 
 use super::finding::{Finding, fine, list};
 use super::reachability::{is_refused_as_revoked, reachability};
@@ -20,6 +20,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
         let others = limits(checkup)
             .chain(client_certificate(checkup))
             .chain(settings(checkup))
+            .chain(checkup.faulty_key_sets.iter().flat_map(key_set))
             .chain(storage(checkup))
             .chain(claims(checkup));
         return [alone].into_iter().chain(others).collect();
@@ -39,6 +40,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(client_certificate(checkup));
     findings.extend(settings(checkup));
     findings.extend(policy(checkup));
+    findings.extend(checkup.faulty_key_sets.iter().flat_map(key_set));
     findings.extend(storage(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings.extend(claims(checkup));
@@ -296,6 +298,33 @@ fn policy(checkup: &CheckupAnswer) -> Option<Finding> {
     let advice = "List in each role what it needs, and run `tidings policy sign` again. \
                   `tidings policy show` prints the rights in force.";
     (checkup.policy_outdated).then(|| fine("policy", fact.to_owned()).advise(advice))
+}
+
+fn key_set(set: &KeySetAnswer) -> Vec<Finding> {
+    let finding = |fact: &str| fine("token keys", format!("The key {:?} {fact}.", set.name));
+    let mut findings = Vec::new();
+    if let Some(problem) = &set.fetch_problem {
+        let consequence = match set.usable_keys {
+            0 => "Its users cannot log in.",
+            _ => "The known keys stay in force, but the node misses a rotation.",
+        };
+        findings.push(finding(&format!("cannot fetch its key set: {problem}")).fail(format!(
+            "{consequence} Check `jwks_url`, the provider, and this machine's proxy and root certificates."
+        )));
+    } else if set.usable_keys == 0 {
+        findings.push(
+            finding("admits nobody, because it has no usable public key")
+                .fail("Check its `algorithm`, and that it names the issuer's keys for signatures."),
+        );
+    }
+    if !set.unreadable_keys.is_empty() {
+        let names = list(set.unreadable_keys.iter().map(|name| format!("{name:?}")));
+        findings.push(finding(&format!("cannot read these keys of its set: {names}")).advise(
+            "Their tokens are refused. Nodes read public keys for Ed25519, P-256, P-384, and RSA \
+             with 2,048 to 8,192 bits.",
+        ));
+    }
+    findings
 }
 
 /// A failure is only advice at first, because the authority's key may be offline on purpose.

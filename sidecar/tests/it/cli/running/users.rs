@@ -23,6 +23,11 @@ const ISSUER: &str = "https://login.example/";
 const ROLES: &str = "[roles.chat]\npublish = ['ask.{user}']\nsubscribe = ['news']\npublish_rate = '1/h'\n\
                      [roles.staff]\npublish = []\nsubscribe = []\n";
 
+/// Admits a backend without credentials.
+const BACKEND: &str = "[[identities]]\nname = 'backend'\nrole = 'backend'\nanonymous = true\n\
+                       [roles.backend]\npublish = ['>']\nsubscribe = ['>']\nwork = ['>']\n\
+                       view = 'everything'\noperate = true\n";
+
 /// A node with both roles.
 struct Site {
     node: Node,

@@ -7,6 +7,8 @@ use tidings_sidecar::auth::TokenKeysConfig;
 use tidings_sidecar::{Config, Sidecar};
 use tokio::time::Instant;
 
+use super::super::certificates::metric;
+use super::super::process::{output, until};
 use super::provider::set_of;
 use super::*;
 use crate::clock::SteadyClock;
@@ -86,7 +88,7 @@ async fn node_that_starts_while_its_provider_is_down_asks_users_to_try_again() {
 }
 
 #[tokio::test]
-async fn restarted_node_uses_its_stored_keys_only_while_its_provider_is_down() {
+async fn restarted_node_uses_its_stored_keys_until_its_provider_answers() {
     let [old, new] = ["old", "new"].map(Signer::new);
     let provider = Provider::start(&set_of(&[&old]));
     let data = TempDir::new().unwrap();
@@ -106,13 +108,57 @@ async fn restarted_node_uses_its_stored_keys_only_while_its_provider_is_down() {
 
     provider.publish(&set_of(&[&new]));
     let site = Site::start(&settings);
-    assert!(site.try_connect(&old.token()).await.is_err());
+    eventually(async || site.try_connect(&old.token()).await.err()).await;
     eventually(async || has_stored("\"new\"").await).await;
     drop(site);
 
-    provider.answer(String::new());
+    provider.hang();
     let site = Site::start(&settings);
-    assert_eq!(site.log_in(&new.token()).await, "user:ann chat");
+    site.try_connect(&new.token()).await.unwrap();
+}
+
+#[test]
+fn doctor_and_metrics_show_a_key_set_that_cannot_be_fetched_or_read() {
+    let provider = Provider::start(&json!({}));
+    provider.answer("HTTP/1.0 500 Error\r\n\r\n".into());
+    let site = Site::start(&(key_of(&provider, ISSUER, "") + BACKEND));
+    let doctor = || {
+        let ended = output(&["doctor", "--http", &site.node.http]);
+        (ended.status.success(), text(&ended.stdout))
+    };
+    let shows = |name, count: u8| metric(&site.node, name) as u8 == count;
+    until("the fetch fails", || shows("tidings_key_sets_failing", 1));
+    let (is_healthy, said) = doctor();
+    assert_has(
+        &said,
+        "\"web\" cannot fetch its key set: the provider answers 500",
+    );
+    assert!(!is_healthy);
+
+    let signer = Signer::new("good");
+    provider.publish(&json!({ "keys": [
+        signer.jwk(json!({})),
+        signer.jwk(json!({ "kid": "for-encryption", "use": "enc" })),
+        signer.jwk(json!({ "kid": "damaged", "x": "?" })),
+        signer.jwk(json!({ "kid": null, "crv": "Ed448" })),
+    ] }));
+    until("the fetch succeeds", || {
+        shows("tidings_key_sets_failing", 0)
+    });
+    assert!(shows("tidings_key_set_unreadable_keys", 2));
+    let (is_healthy, said) = doctor();
+    assert_has(&said, "of its set: \"damaged\", \"number 4\".");
+    assert!(is_healthy, "{said}");
+}
+
+#[test]
+fn doctor_shows_a_key_set_in_the_settings_that_admits_nobody() {
+    let set = json!({ "keys": [Signer::new("damaged").jwk(json!({ "x": "?" }))] });
+    let site = Site::start(&(key(&format!("jwks = '{set}'")) + BACKEND));
+    let ended = output(&["doctor", "--http", &site.node.http]);
+    assert_has(&text(&ended.stdout), "admits nobody");
+    assert_has(&text(&ended.stdout), "\"damaged\"");
+    assert!(!ended.status.success());
 }
 
 #[tokio::test]

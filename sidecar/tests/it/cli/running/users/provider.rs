@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -109,6 +109,7 @@ pub(super) fn set_of(signers: &[&Signer]) -> Value {
 pub(super) struct Provider {
     addr: SocketAddr,
     answer: Arc<Mutex<String>>,
+    hangs: Arc<AtomicBool>,
     requests: Arc<AtomicU64>,
 }
 
@@ -118,16 +119,23 @@ impl Provider {
         let provider = Self {
             addr: listener.local_addr().unwrap(),
             answer: Arc::default(),
+            hangs: Arc::default(),
             requests: Arc::default(),
         };
         provider.publish(set);
         let answer = Arc::clone(&provider.answer);
         let requests = Arc::clone(&provider.requests);
+        let hangs = Arc::clone(&provider.hangs);
         thread::spawn(move || {
+            let mut unanswered = Vec::new();
             for mut stream in listener.incoming().flatten() {
                 let mut head = BufReader::new(&stream).lines().map_while(Result::ok);
                 head.find(String::is_empty);
                 requests.fetch_add(1, Relaxed);
+                if hangs.load(Relaxed) {
+                    unanswered.push(stream);
+                    continue;
+                }
                 let answer = answer.lock().unwrap().clone();
                 // The node stops reading an answer that is too long.
                 let _ = stream.write_all(answer.as_bytes());
@@ -146,6 +154,11 @@ impl Provider {
 
     pub(super) fn answer(&self, text: String) {
         *self.answer.lock().unwrap() = text;
+    }
+
+    /// From now on, keeps each connection open without an answer.
+    pub(super) fn hang(&self) {
+        self.hangs.store(true, Relaxed);
     }
 
     pub(super) fn requests(&self) -> u64 {

@@ -1,9 +1,10 @@
 //! A backend revokes the tokens of a user.
 
+use rustix::process::Signal;
 use tidings::config::{Net, SystemNet};
 
-use super::super::certificates::{Ca, addr, has_links};
-use super::super::process::{complaint, printed};
+use super::super::certificates::{Ca, addr, has_links, metric};
+use super::super::process::{complaint, printed, until};
 use super::*;
 
 /// Nodes that have the backend's key, and admit it without credentials.
@@ -21,14 +22,38 @@ impl Cluster {
         Self { ca, signer }
     }
 
-    fn start(&self, name: &str, seed: Option<&Site>) -> Site {
+    fn settings(&self) -> String {
         let jwk = self.signer.jwk(json!({}));
-        let settings = key(&format!("public_key = '{jwk}'"))
-            + "[[identities]]\nname = 'backend'\nrole = 'all'\nanonymous = true\n[roles.all]\n";
+        key(&format!("public_key = '{jwk}'")) + BACKEND
+    }
+
+    fn start(&self, name: &str, seed: Option<&Site>) -> Site {
         let seed = seed.map(|site| addr(&site.node));
         let seeds: Vec<_> = seed.iter().flat_map(|addr| ["--seed", addr]).collect();
         let start = |arguments: &[&str]| self.ca.start(name, &[arguments, &seeds].concat());
-        Site::start_by(start, TempDir::new().unwrap(), &settings)
+        Site::start_by(start, TempDir::new().unwrap(), &self.settings())
+    }
+
+    /// Starts two nodes, and waits until the first one knows the second.
+    fn pair(&self) -> [Site; 2] {
+        let first = self.start("n1", None);
+        let second = self.start("n2", Some(&first));
+        has_links(&first.node, 1);
+        until("both nodes are live", || {
+            first.node.nodes().iter().all(|node| node["live"] == true)
+        });
+        [first, second]
+    }
+
+    fn token_with(&self, claims: Value) -> String {
+        self.signer.token_with(json!({}), claims)
+    }
+
+    /// Sends a revocation that must succeed.
+    async fn revoke_with(&self, site: &Site, claims: Value) -> Value {
+        let (status, answer) = send(site, &revocation(&self.signer, claims)).await;
+        assert_eq!(status, 200, "{answer}");
+        answer
     }
 
     /// Returns a token that was signed this many seconds ago.
@@ -40,14 +65,13 @@ impl Cluster {
     /// Revokes the tokens of a user that are older than about 1,000 s.
     async fn revoke(&self, site: &Site, user: &str) -> Value {
         let claims = json!({ "sub": user, "iat": now() - 1_000 });
-        let (status, answer) = send(site, &revocation(&self.signer, claims)).await;
-        assert_eq!(status, 200, "{answer}");
-        answer
+        self.revoke_with(site, claims).await
     }
 }
 
 const EARLIER: u64 = 2_000;
 const LATER: u64 = 0;
+const DAY: u64 = 86_400;
 
 fn now() -> u64 {
     SystemNet.unix_time().as_secs()
@@ -121,7 +145,7 @@ async fn revocations_reach_a_later_node_and_outlast_a_restart() {
 }
 
 #[tokio::test]
-async fn only_a_signed_revocation_counts_and_only_until_it_expires() {
+async fn only_a_signed_revocation_counts() {
     let cluster = Cluster::new();
     let site = cluster.start("n1", None);
     let signer = &cluster.signer;
@@ -132,6 +156,11 @@ async fn only_a_signed_revocation_counts_and_only_until_it_expires() {
         (cluster.token("ann", LATER), "`typ`"),
         (revocation(signer, json!({})), "`iat`"),
         (revocation(signer, json!({ "iat": now() * 1000 })), "`iat`"),
+        (revocation(signer, json!({ "iat": now() / 1000 })), "`iat`"),
+        (
+            revocation(signer, json!({ "iat": now(), "sid": "" })),
+            "`sid`",
+        ),
         (revocation(signer, json!({ "x": "x".repeat(2000) })), "KiB"),
     ] {
         let (status, answer) = send(&site, &refused).await;
@@ -141,13 +170,223 @@ async fn only_a_signed_revocation_counts_and_only_until_it_expires() {
     assert_eq!(site.log_in(&token).await, "user:ann chat");
     let as_login = site.log_in(&revocation(signer, valid)).await;
     assert_has(&as_login, "another purpose");
+}
 
-    eventually(async || {
-        let brief = revocation(signer, json!({ "iat": now(), "exp": now() + 2 }));
-        (send(&site, &brief).await.0 == 200).then_some(())
-    })
-    .await;
-    eventually(async || site.try_connect(&token).await.ok()).await;
+#[tokio::test]
+async fn revocation_lasts_as_long_as_a_token_can_whatever_its_expiry() {
+    let cluster = Cluster::new();
+    let first = cluster.start("n1", None);
+    let days_ago = |days| now() - days * DAY;
+    let token = cluster.token_with(json!({ "iat": days_ago(365) }));
+    for days in [300, 200, 366] {
+        let claims = json!({ "iat": days_ago(days), "exp": days_ago(days - 1) });
+        cluster.revoke_with(&first, claims).await;
+        assert_has(&first.log_in(&token).await, "revoked");
+    }
+    let between = cluster.token_with(json!({ "iat": days_ago(250) }));
+    assert_has(&first.log_in(&between).await, "revoked");
+    let outlasting = cluster.token_with(json!({ "sub": "bob", "iat": days_ago(400) }));
+    assert_has(&first.log_in(&outlasting).await, "a year after `iat`");
+
+    drop(first);
+    let first = cluster.start("n1", None);
+    assert_has(&first.log_in(&between).await, "revoked");
+    let second = cluster.start("n2", Some(&first));
+    eventually(async || second.try_connect(&between).await.err()).await;
+}
+
+#[tokio::test]
+async fn revocation_of_a_login_spares_the_other_logins_of_its_user() {
+    let cluster = Cluster::new();
+    let [first, second] = cluster.pair();
+    let iat = now();
+    let token = |sid, jti| cluster.token_with(json!({ "iat": iat, "sid": sid, "jti": jti }));
+    let earlier = cluster.token("ann", EARLIER);
+    cluster.revoke(&first, "ann").await;
+    let mut phone = second.connect(&token("phone", "1")).await.unwrap();
+    let mut laptop = second.connect(&token("laptop", "2")).await.unwrap();
+
+    for claims in [
+        json!({ "iat": iat, "sid": "phone", "jti": "2" }),
+        json!({ "iat": iat - 5, "jti": "3" }),
+    ] {
+        let answer = cluster.revoke_with(&first, claims).await;
+        assert_eq!(answer["unconfirmed"], json!([]));
+    }
+    let check = async |site: &Site| {
+        assert_eq!(site.log_in(&token("new", "5")).await, "user:ann chat");
+        assert_eq!(site.log_in(&token("laptop", "2")).await, "user:ann chat");
+        for revoked in [&token("phone", "4"), &token("laptop", "3"), &earlier] {
+            assert_has(&site.log_in(revoked).await, "revoked");
+        }
+        let of_bob = cluster.token_with(json!({ "sub": "bob", "sid": "phone" }));
+        assert_eq!(site.log_in(&of_bob).await, "user:bob chat");
+    };
+    check(&second).await;
+    assert_has(&phone.rest().await, "has been revoked");
+    assert_eq!(request(&mut laptop, "token", "").await["role"], "chat");
+
+    // A node that has confirmed has the revocations on its own disk, and passes them on.
+    drop((first, second));
+    let second = cluster.start("n2", None);
+    check(&second).await;
+    cluster.ca.certify("n3", &[]);
+    let third = cluster.start("n3", Some(&second));
+    until("the new node has all revocations", || {
+        metric(&third.node, "tidings_token_revocations") >= 3.0
+    });
+    check(&third).await;
+}
+
+#[tokio::test]
+async fn sign_out_ends_only_the_http_responses_of_its_own_login() {
+    let cluster = Cluster::new();
+    let site = cluster.start("n1", None);
+    let follow = async |jti, seconds| {
+        let token = cluster.token_with(json!({ "jti": jti, "exp": now() + seconds }));
+        let request = site.http("GET /v1/topics/news/messages");
+        request.bearer_auth(token).send().await.unwrap()
+    };
+    let mut staying = follow("staying", 600).await;
+    // Both requests share a login, which relies on the token that lasts longer.
+    let leaving = follow("leaving", 900).await;
+    let claims = json!({ "iat": now(), "jti": "leaving" });
+    cluster.revoke_with(&site, claims).await;
+    let events = timeout(DEADLINE, leaving.text()).await.unwrap().unwrap();
+    assert_has(&events, "has been revoked");
+
+    site.node.publish(&["news", "afterwards"]);
+    let mut events = String::new();
+    while !events.contains("afterwards") {
+        let chunk = timeout(DEADLINE, staying.chunk()).await.unwrap().unwrap();
+        events += &text(&chunk.expect("the response goes on"));
+    }
+}
+
+#[tokio::test]
+async fn revocation_succeeds_only_once_it_is_stored() {
+    let cluster = Cluster::new();
+    let [first, second] = cluster.pair();
+    // Not even root can write to a directory.
+    let obstacles = ["n1-data", "n2-data"].map(|data| cluster.ca.file(data, "revocations.jsonl"));
+    for obstacle in &obstacles {
+        fs::create_dir(obstacle).unwrap();
+    }
+    let token = cluster.token("ann", EARLIER);
+    let signed = revocation(&cluster.signer, json!({ "iat": now() }));
+    let (status, answer) = send(&first, &signed).await;
+    assert_eq!(status, 503);
+    assert_has(&answer.to_string(), "cannot store");
+    for site in [&first, &second] {
+        assert_has(&site.log_in(&token).await, "revoked");
+    }
+
+    fs::remove_dir(&obstacles[0]).unwrap();
+    let (status, answer) = send(&first, &signed).await;
+    assert_eq!((status, &answer["unconfirmed"]), (200, &json!(["n2"])));
+    drop((first, second));
+    let first = cluster.start("n1", None);
+    assert_has(&first.log_in(&token).await, "revoked");
+}
+
+#[tokio::test]
+async fn node_without_a_data_directory_needs_a_peer_that_stores_the_revocation() {
+    let cluster = Cluster::new();
+    let tls = cluster.ca.at("n1");
+    let own = ["--listen", "127.0.0.1:0", "--tls-dir", &tls];
+    let start = |arguments: &[&str]| Node::start(&[arguments, &own].concat());
+    let first = Site::start_by(start, TempDir::new().unwrap(), &cluster.settings());
+    let signed = revocation(&cluster.signer, json!({ "iat": now() }));
+    let (status, answer) = send(&first, &signed).await;
+    assert_eq!(status, 503);
+    assert_has(&answer.to_string(), "`data_dir`");
+    assert_has(
+        &first.log_in(&cluster.token("ann", EARLIER)).await,
+        "revoked",
+    );
+
+    let _second = cluster.start("n2", Some(&first));
+    eventually(async || (send(&first, &signed).await.0 == 200).then_some(())).await;
+}
+
+#[tokio::test]
+async fn revocation_does_not_wait_for_a_node_that_has_left() {
+    let cluster = Cluster::new();
+    let [first, second] = cluster.pair();
+    second.node.running.signal(Signal::TERM);
+    until("the second node has left", || {
+        first.node.nodes().iter().any(|node| node["live"] == false)
+    });
+    assert_eq!(
+        cluster.revoke(&first, "ann").await["unconfirmed"],
+        json!([])
+    );
+}
+
+#[tokio::test]
+async fn stored_revocations_outlast_an_upgrade_a_torn_write_and_a_compaction() {
+    let cluster = Cluster::new();
+    let file = |name| cluster.ca.file("n1-data", name);
+    let time = |secs| json!({ "secs": secs, "nanos": 0 });
+    let of_release_0_6 = json!([{
+        "issued_at": time(now() - 1_000), "expires_at": time(now() - 400), "identity": "user:eve", "token": "x",
+    }]);
+    fs::create_dir(cluster.ca.at("n1-data")).unwrap();
+    fs::write(file("revoked-users.json"), of_release_0_6.to_string()).unwrap();
+    fs::write(file("revocations.jsonl"), "\n{\"issued_at\":{\"se").unwrap();
+    let site = cluster.start("n1", None);
+    cluster.revoke(&site, "bob").await;
+    drop(site);
+
+    let site = cluster.start("n1", None);
+    for age in (0..150).rev() {
+        cluster
+            .revoke_with(&site, json!({ "iat": now() - 2 * age }))
+            .await;
+    }
+    drop(site);
+    let stored = fs::read_to_string(file("revocations.jsonl")).unwrap();
+    assert!(stored.lines().count() < 100);
+    let site = cluster.start("n1", None);
+    for (user, age) in [("eve", EARLIER), ("bob", EARLIER), ("ann", 200)] {
+        assert_has(&site.log_in(&cluster.token(user, age)).await, "revoked");
+    }
+}
+
+#[tokio::test]
+async fn command_revokes_one_login() {
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let cluster = Cluster::new();
+    let public = key(&format!("public_key = '''{}'''", pair.public_key_pem()));
+    let start = |arguments: &[&str]| cluster.ca.start("n1", arguments);
+    let site = Site::start_by(
+        start,
+        TempDir::new().unwrap(),
+        &(public + &cluster.settings()),
+    );
+    let file = cluster.ca.at("private.pem");
+    fs::write(&file, pair.serialize_pem()).unwrap();
+    for claim in ["sid", "jti"] {
+        let flag = format!("--{claim}=7");
+        let command = [
+            "revoke",
+            "ann",
+            &flag,
+            "--key-file",
+            &file,
+            "--http",
+            &site.node.http,
+        ];
+        assert_has(&printed(&command), "one login of user:ann");
+        for (id, outcome) in [
+            (json!("7"), "revoked"),
+            (json!(7), "revoked"),
+            (json!("8"), "chat"),
+        ] {
+            let token = cluster.token_with(json!({ claim: id }));
+            assert_has(&site.log_in(&token).await, outcome);
+        }
+    }
 }
 
 #[tokio::test]
@@ -185,9 +424,9 @@ fn command_signs_a_revocation_with_each_kind_of_key() {
         .iter()
         .map(|(public, _)| key(&format!("{public}\n{rules}")))
         .collect();
-    let backend = "[[identities]]\nname = 'backend'\nrole = 'all'\nanonymous = true\n[roles.all]\n";
-    let site = Site::start(&(entries.concat() + backend));
     let directory = TempDir::new().unwrap();
+    let data_dir = format!("data_dir = '{}'\n", path(&directory, "data"));
+    let site = Site::start(&(data_dir + &entries.concat() + BACKEND));
     let file = path(&directory, "key");
     let command = [
         "revoke",
