@@ -260,6 +260,10 @@ fn print_outcome(job: &JobDetails, as_json: bool) -> anyhow::Result<()> {
     match (job.state, &job.last_error) {
         (JobState::Done, _) => Ok(()),
         (JobState::Failed, Some(error)) => {
+            job.traceback
+                .iter()
+                .flat_map(|text| text.lines())
+                .for_each(output::write_stderr);
             bail!("job {id} has failed in attempt {attempt}: {error}")
         }
         (JobState::Expired, _) if job.serial.is_some() => {

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::attempts::{Attempts, Report, release};
+use self::program::RunOptions;
 use crate::cli::client::connection::{Client, is_denial};
 use crate::cli::client::failover::Failover;
 use crate::cli::client::nats::ClientArgs;
@@ -44,8 +45,9 @@ pub(crate) struct WorkArgs {
     #[arg(value_parser = Pattern::parse)]
     pattern: Pattern,
     /// A shell command to run for each job. It reads the payload from standard input, and its output
-    /// is the result. Each line on its standard error reports progress. If it fails, the end of
-    /// its standard error is the attempt's error. It finds TIDINGS_TOPIC, TIDINGS_JOB_ID,
+    /// is the result. Each line on its standard error renews the job's deadline. If it fails, its exit
+    /// status is the attempt's error, and the end of its standard error is the traceback, which users
+    /// with signed tokens do not see. It finds TIDINGS_TOPIC, TIDINGS_JOB_ID,
     /// TIDINGS_JOB_ATTEMPT and TIDINGS_SENDER_IDENTITY, _ROLE, _AGENT and _NODE in its environment.
     /// TIDINGS_JOB_REDELIVERED is `true` if a worker may have begun the job before, and otherwise `false`
     #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
@@ -53,6 +55,10 @@ pub(crate) struct WorkArgs {
     /// Also write the program's output to the job's stream as it comes, for `tidings job submit --follow`
     #[arg(long, requires = "run")]
     stream: bool,
+    /// Show the program's standard error to everybody who sees the job, including users with signed
+    /// tokens: each line is a report of progress, and the last lines are part of the error
+    #[arg(long, requires = "run")]
+    share_stderr: bool,
     /// If the program exits with 75, for example at a rate limit, retry its job after this time and
     /// count no failure. The last line of its output may name another time, such as `90` or `5m`
     #[arg(long, value_name = "TIME", requires = "run")]
@@ -104,7 +110,13 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
         stop_timeout: args.stop_timeout,
         as_json: args.json,
         attempts_left: args.count,
-        attempts: Attempts::new(args.stream, args.retry_after),
+        attempts: Attempts::new(
+            args.stream,
+            RunOptions {
+                retry_after: args.retry_after,
+                shares_stderr: args.share_stderr,
+            },
+        ),
     };
     signals::stop_gracefully(async |stop| {
         while let Some((server, mut client)) = worker.connect(&mut failover, &stop).await? {

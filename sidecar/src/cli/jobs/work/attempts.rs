@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
-use tidings::jobs::{RetryDelay, StopReason, StopTimeout};
+use tidings::jobs::{StopReason, StopTimeout};
 use tidings::{Headers, Message, Pattern, ResumeKey, Topic};
 use tidings_servers::api::ErrorAnswer;
 use tokio::sync::mpsc;
@@ -14,7 +14,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::program::{Outcome, run, take_chunk};
+use super::program::{Outcome, RunOptions, run, take_chunk, traceback_header};
 use crate::cli::messages::program;
 use crate::cli::output;
 
@@ -34,8 +34,7 @@ pub(super) struct Attempts {
     give_up_at: Option<Instant>,
     pub(super) payload_bytes_max: usize,
     streams_output: bool,
-    /// The delay for a program that asks for a retry without naming one. None if programs cannot ask.
-    retry_after: Option<RetryDelay>,
+    options: RunOptions,
 }
 
 /// This command's number for an attempt.
@@ -85,7 +84,7 @@ struct StopNotice {
 }
 
 impl Attempts {
-    pub(super) fn new(streams_output: bool, retry_after: Option<RetryDelay>) -> Self {
+    pub(super) fn new(streams_output: bool, options: RunOptions) -> Self {
         #[expect(
             clippy::disallowed_methods,
             reason = "the slots bound the programs, and the limit on a program's output bounds its chunks"
@@ -104,7 +103,7 @@ impl Attempts {
             give_up_at: None,
             payload_bytes_max: 0,
             streams_output,
-            retry_after,
+            options,
         }
     }
 
@@ -169,7 +168,7 @@ impl Attempts {
             last_key: key,
             payload_bytes_max,
             streams_output,
-            retry_after,
+            options,
             ..
         } = *self;
         let progress = self.progress_sender.clone();
@@ -200,13 +199,7 @@ impl Attempts {
                 stop_time
             };
             let outcome = run(
-                &command,
-                &job,
-                &variables,
-                retry_after,
-                on_stdout,
-                report,
-                stopped,
+                &command, &job, &variables, options, on_stdout, report, stopped,
             )
             .await;
             write(&[], true);
@@ -400,7 +393,7 @@ impl Attempt {
     fn answer(&self, outcome: Option<Outcome>, max: usize) -> anyhow::Result<Part> {
         let Self { id, number, .. } = self;
         let mut release = Part::text(".release", Bytes::new(), max);
-        let (suffix, error) = match outcome {
+        let (suffix, error, traceback) = match outcome {
             // The node keeps the slot of a stopped job until it gets an answer.
             None => return Ok(release),
             Some(Outcome::Done(output)) if output.len() <= max => {
@@ -415,9 +408,10 @@ impl Attempt {
                         "the output has {bytes} bytes, the limit (payload_bytes_max) is {max}; \
                          raise that setting, or send the data with `tidings stream write`"
                     ),
+                    String::new(),
                 )
             }
-            Some(Outcome::Failed(error)) => (".fail", error),
+            Some(Outcome::Failed { error, traceback }) => (".fail", error, traceback),
             Some(Outcome::RetryAfter(delay, _)) => {
                 let delay = humantime::format_duration(delay.get()).to_string();
                 output::write_stderr(format_args!("job {id} is retried after {delay}"));
@@ -429,7 +423,9 @@ impl Attempt {
         output::write_stderr(format_args!(
             "attempt {number} of job {id} has failed ({summary})"
         ));
-        Ok(Part::text(suffix, error.into(), max))
+        let mut failure = Part::text(suffix, error.into(), max);
+        failure.headers = traceback_header(&traceback, max - failure.payload.len())?;
+        Ok(failure)
     }
 }
 

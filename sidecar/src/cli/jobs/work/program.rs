@@ -4,16 +4,28 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tidings::Message;
 use tidings::jobs::RetryDelay;
+use tidings::{Headers, Message};
 
 use crate::cli::messages::program::{self, Exit};
 
 pub(super) enum Outcome {
     Done(Bytes),
-    Failed(String),
-    /// The delay before the retry, and the last line of the program's standard error.
+    Failed {
+        error: String,
+        /// The end of the program's standard error, unless the error has it.
+        traceback: String,
+    },
+    /// The delay before the retry, and the last report of progress.
     RetryAfter(RetryDelay, Bytes),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RunOptions {
+    /// The delay for a program that asks for a retry without naming one. None if programs cannot ask.
+    pub(super) retry_after: Option<RetryDelay>,
+    /// Whether standard error may appear in a job's progress and error, which users with tokens see.
+    pub(super) shares_stderr: bool,
 }
 
 /// Takes up to `bytes_max` of a program's output. Readers decode each chunk separately, so an
@@ -31,19 +43,22 @@ pub(super) fn take_chunk(
     (length > 0).then(|| output.split_to(length).freeze())
 }
 
-/// Runs the program for a job. Its standard error goes on to that of this process, and its newest
-/// line to `report`. An error includes the last lines.
+/// Runs the program for a job. Its standard error goes on to that of this process, and each
+/// line causes a `report`, which is empty unless standard error is shared.
 pub(super) async fn run(
     command: &str,
     job: &Message,
     variables: &[(&str, &str)],
-    retry_after: Option<RetryDelay>,
+    options: RunOptions,
     on_stdout: impl FnMut(&[u8]),
     report: impl Fn(Bytes),
     stop: impl Future<Output = Duration>,
 ) -> Outcome {
     // Progress bars end their lines with a carriage return.
     let is_line_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
+    let progress = |line: Option<&[u8]>| {
+        Bytes::copy_from_slice(line.filter(|_| options.shares_stderr).unwrap_or_default())
+    };
     let mut tail = Vec::new();
     let on_stderr = |bytes: &[u8]| {
         // A closed standard error does not stop the work.
@@ -53,24 +68,39 @@ pub(super) async fn run(
         if bytes.iter().any(is_line_end) {
             let mut whole_lines = tail.rsplit(is_line_end).skip(1);
             let line = whole_lines.find(|line| !line.is_empty());
-            report(Bytes::copy_from_slice(line.unwrap_or_default()));
+            report(progress(line));
         }
     };
     let result = program::run_observed(command, job, variables, on_stdout, on_stderr, stop).await;
-    if let (Ok(exit), Some(default)) = (&result, retry_after)
+    if let (Ok(exit), Some(default)) = (&result, options.retry_after)
         && exit.status.code() == Some(TEMPORARY_FAILURE)
     {
         let last_line = tail.rsplit(is_line_end).find(|line| !line.is_empty());
-        let progress = Bytes::copy_from_slice(last_line.unwrap_or_default());
-        return Outcome::RetryAfter(requested_delay(&exit.output).unwrap_or(default), progress);
+        let delay = requested_delay(&exit.output).unwrap_or(default);
+        return Outcome::RetryAfter(delay, progress(last_line));
     }
-    match (
-        result.and_then(Exit::into_result),
-        String::from_utf8_lossy(&tail).trim(),
-    ) {
-        (Ok(output), _) => Outcome::Done(output),
-        (Err(problem), "") => Outcome::Failed(problem),
-        (Err(problem), last_lines) => Outcome::Failed(format!("{problem}: {last_lines}")),
+    let last_lines = String::from_utf8_lossy(&tail).trim().to_owned();
+    match result.and_then(Exit::into_result) {
+        Ok(output) => Outcome::Done(output),
+        Err(problem) if options.shares_stderr && !last_lines.is_empty() => Outcome::Failed {
+            error: format!("{problem}: {last_lines}"),
+            traceback: String::new(),
+        },
+        Err(error) => Outcome::Failed {
+            error,
+            traceback: last_lines,
+        },
+    }
+}
+
+/// Returns the header with a traceback, or no header if it is empty or takes more than `bytes_max`.
+pub(super) fn traceback_header(traceback: &str, bytes_max: usize) -> anyhow::Result<Headers> {
+    // JSON escapes only some of the control characters that a header must not have.
+    let json = serde_json::to_string(traceback)?.replace(char::is_control, "\u{fffd}");
+    let headers = Headers::default().with("Tidings-Traceback", &json)?;
+    match traceback.is_empty() || headers.as_block().len() > bytes_max {
+        true => Ok(Headers::default()),
+        false => Ok(headers),
     }
 }
 

@@ -30,7 +30,10 @@ fn program_gives_the_result_or_the_error_of_its_job() {
     let program = r#"read -r text; [ "$text$TIDINGS_JOB_ATTEMPT" != bad1 ] || { printf 'no\npaper' >&2; exit 3; }
         [ "$text" != huge ] || head -c 2000000 /dev/zero
         printf '%s %s %s %s' "$text" "$TIDINGS_TOPIC" "$TIDINGS_SENDER_AGENT" "$TIDINGS_JOB_ID""#;
-    let _worker = Running::start(job(&node, &["work", "print.*", "--run", program]));
+    let _worker = Running::start(job(
+        &node,
+        &["work", "print.*", "--share-stderr", "--run", program],
+    ));
     let result = run(
         &node,
         &["submit", "print.a4", "good", "--wait", "--agent=ann"],
@@ -102,7 +105,7 @@ fn mail_waits_and_is_listed_until_its_agent_reads_it() {
 fn cancellation_kills_the_program_and_a_signal_lets_it_finish() {
     let (node, directory) = (Node::start(&[]), tempfile::tempdir().unwrap());
     let gate = path(&directory, "gate");
-    let worker = Running::start(job(&node, &["work", "a", "--run", "sh"]));
+    let worker = Running::start(job(&node, &["work", "a", "--share-stderr", "--run", "sh"]));
     let endless = run(&node, &["submit", "a", "echo half >&2; sleep 120"]);
     until("its progress shows", || {
         json(&node, &["show", &endless])["progress"] == "half"
@@ -306,7 +309,14 @@ fn postponed_job_says_what_it_waits_for_and_a_finished_one_what_it_was_about() {
         printf %s "$TIDINGS_JOB_REDELIVERED""#;
     let worker = Running::start(job(
         &node,
-        &["work", "a", "--retry-after=1h", "--run", program],
+        &[
+            "work",
+            "a",
+            "--retry-after=1h",
+            "--share-stderr",
+            "--run",
+            program,
+        ],
     ));
     let parent = run(&node, &["submit", "b", "other"]);
     let id = run(

@@ -1,5 +1,6 @@
 //! Users who log in with the tokens of an identity provider, or from a web page.
 
+mod jobs;
 mod key_sets;
 mod pages;
 mod provider;
