@@ -175,6 +175,23 @@ async fn websocket_clients_connect_over_http_and_over_their_own_listener() {
 }
 
 #[tokio::test]
+async fn websocket_that_the_owners_proxy_has_forwarded_is_refused() {
+    let gate = gate().await;
+    for addr in [gate.http().await, gate.web_socket().await] {
+        let stream = TcpStream::connect(addr).await.unwrap();
+        let forwarded = Socket::ask(stream, "/nats", "X-Forwarded-For: 10.0.0.7\r\n");
+        let mut client = forwarded.await.unwrap();
+        assert!(client.line().await.starts_with("INFO {"));
+        client.send("PING\r\n").await;
+        let refusal = client.line().await;
+        assert!(
+            refusal.contains("that a proxy at 127.0.0.1 forwards"),
+            "{refusal}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn operations_may_be_split_across_websocket_frames() {
     let gate = gate().await;
     let addr = gate.web_socket().await;
