@@ -231,8 +231,3 @@ async def test_others_see_the_reason_of_a_claim(servers):
             await other.claim("reason.short", wait=False)
         assert taken.value.holder.reason == reason
         assert (await other.claims("reason.long"))[0].holder.reason.startswith("🙂")
-
-
-async def test_node_of_the_previous_release_grants_a_claim_with_a_reason(mixed_servers):
-    async with tidings.connect(mixed_servers[1]) as agent, agent.claim("reason", reason="why") as claim:
-        assert claim.held

@@ -272,33 +272,3 @@ async def test_hundred_readers_miss_and_repeat_nothing_in_a_rolling_restart_and_
             assert not gaps
             assert all(len(numbers) == len(set(numbers)) for reader in received for numbers in reader.values())
         await asyncio.gather(*collectors)
-
-
-async def test_returning_reader_is_told_of_a_gap_while_a_node_of_the_previous_release_publishes(mixed_servers):
-    gaps = []
-    async with tidings.connect(mixed_servers[0], on_gap=gaps.append) as new, tidings.connect(mixed_servers[1]) as old:
-        await new.keep_history("mixed")
-        async with new.join("mixed") as first_visit:
-            await until(lambda: first_visit.cursor)
-        await old.publish("mixed", "unrecorded")
-        await new.join("mixed", since=first_visit.cursor)
-        await until(lambda: gaps)
-        assert gaps[0] == tidings.Gap("mixed", "history")
-
-        for call in (old.join("mixed", last=1), old.join("mixed", since=first_visit.cursor), old.history("mixed")):
-            with pytest.raises(tidings.InvalidError, match="has no history: upgrade it"):
-                await call
-
-
-async def test_reader_that_moves_to_the_previous_release_and_back_is_told_and_repeats_nothing(tmp_path):
-    gaps = []
-    with cluster(tmp_path, 2, last_program=os.environ["PREVIOUS_PROGRAM"]) as (new, old):
-        async with tidings.connect(new.client) as writer, tidings.connect(new.client, on_gap=gaps.append) as reader:
-            await writer.keep_history("room")
-            room = await reader.join("room")
-            for number, node in enumerate([old, new], start=1):
-                disconnect(reader)
-                await until(lambda: len(gaps) >= number)  # noqa: B023
-                assert (reader.node, gaps[-1].reason) == (node.name, "reconnected")
-                await writer.publish("room", number)
-                assert await read(room, 1) == [number]

@@ -53,19 +53,3 @@ async def test_schedule_runs_now_shows_its_runs_and_is_spared(servers):
         assert (await schedule.info()).runs.last_outcome == "done"
         assert (await agent.cancel_jobs("yearly", keep_schedules=True)).count == 0
         assert (await agent.cancel_jobs("yearly")).schedules == [tidings.ChangedSchedule(schedule.id, "yearly", "n")]
-
-
-async def test_previous_release_runs_no_job_early(mixed_servers):
-    begun = []
-    async with tidings.connect(mixed_servers[1]) as agent:
-        delayed = await agent.submit("later", after=3600)
-        assert (await delayed.info()).due > datetime.now(UTC)
-
-        @agent.worker("early")
-        async def work(job):
-            begun.append(time.monotonic())
-            if job.attempt == 1:
-                raise tidings.RetryAfter(0.5)
-
-        await (await agent.submit("early", attempts=1)).result()
-        assert begun[1] - begun[0] > 0.4

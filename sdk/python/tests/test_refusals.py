@@ -122,7 +122,7 @@ async def test_first_connect_fails_with_advice_or_takes_the_first_node_that_work
 
 async def test_node_that_is_too_old_is_refused():
     async def old_node(reader, writer):
-        writer.write(b'INFO {"tidings":"0.4.0","headers":true,"tidings_refusals":true,"tidings_stream_push":true}\r\n')
+        writer.write(b'INFO {"tidings":"0.5.0","headers":true,"tidings_refusals":true,"tidings_claims":true}\r\n')
         async for line in reader:
             if line == b"PING\r\n":
                 writer.write(b"PONG\r\n")

@@ -330,17 +330,6 @@ def test_blocking_handler_and_holder_outlive_a_restart(tmp_path):
             assert claim.held
 
 
-async def test_work_stops_if_the_next_node_runs_the_previous_release(mixed_servers):
-    work = Work()
-    async with tidings.connect(mixed_servers, dont_randomize=True) as agent:
-        claim = await agent.claim("moving", ttl=LONG)
-        await begin(agent, work)
-        await agent.nats.force_reconnect()
-        await agent.members("nobody")
-        assert not claim.held
-        await work.has_ended.wait()
-
-
 async def test_output_that_a_silent_node_has_not_confirmed_is_written_on_the_next_one(tmp_path):
     with cluster(tmp_path) as (node,):
         async with tidings.connect(node.client, timeout=1) as agent, tidings.connect(node.client) as boss:

@@ -1,7 +1,6 @@
 /** Where a subscription is in the history of its topic. */
 
 import { invalid } from "./errors.js";
-import type { Link } from "./link.js";
 import { bytesOf } from "./runtime.js";
 
 export const NOTICES = "$TIDINGS.history";
@@ -18,15 +17,11 @@ export interface StartOptions {
 /** The place after everything that has entered a subscription's mailbox. The subscription resumes there. */
 export class Bookmark {
   cursor: string | undefined;
-  /** Whether the current node supports history. On a node that does not, publishers can forge the history headers. */
-  isServed = false;
   /** Whether the subscription has restarted without resuming at this bookmark, and has yet to report the gap. */
   hasMissed = false;
-  readonly #link: Link;
   #last: number | undefined;
 
-  constructor(link: Link, { since, last }: StartOptions) {
-    this.#link = link;
+  constructor({ since, last }: StartOptions) {
     this.cursor = since;
     this.#last = last;
   }
@@ -41,23 +36,16 @@ export class Bookmark {
     this.#last = undefined;
   }
 
-  /** Returns what precedes the topic in a subscription that begins here, on the present node. */
+  /** Returns what precedes the topic in a subscription that begins here. */
   prefix(): string {
-    this.isServed = this.#link.servesHistory;
-    if (!this.isServed) {
-      // This node's messages have no cursors, so a later replay from here would repeat them.
-      this.hasMissed ||= this.hasStart;
-      this.move(undefined);
-      return "";
-    }
     return `$TIDINGS.from.${this.cursor ?? (this.#last === undefined ? "now" : `last-${this.#last}`)}.`;
   }
 }
 
 /** Returns nothing for a subscription that cannot follow a history. */
-export function bookmarkFor(link: Link, topic: string, queue: string | undefined, start: StartOptions) {
+export function bookmarkFor(topic: string, queue: string | undefined, start: StartOptions) {
   const { since, last } = checkedStart(start);
-  if (queue === undefined && bytesOf(topic).length <= TOPIC_BYTES_MAX) return new Bookmark(link, { since, last });
+  if (queue === undefined && bytesOf(topic).length <= TOPIC_BYTES_MAX) return new Bookmark({ since, last });
   if (since === undefined && last === undefined) return undefined;
   const obstacle = queue === undefined ? `a topic of more than ${TOPIC_BYTES_MAX} bytes` : "a queue group";
   throw invalid(`\`since\` and \`last\` cannot be used with ${obstacle}`);
@@ -72,8 +60,4 @@ export function checkedStart(start: StartOptions): StartOptions {
   if (last !== undefined && !(Number.isSafeInteger(last) && last >= 0))
     throw invalid(`\`last\` must be a number of messages, not ${last}`);
   return { since, last };
-}
-
-export function nodeIsTooOld(link: Link): Error {
-  return invalid(`the node ${link.node} has no history: upgrade it to release 0.6 or later`);
 }

@@ -40,13 +40,6 @@ interface End {
   holder?: Claimant;
 }
 
-/** The options of a claim, as its subject has them. */
-interface Terms {
-  required: string;
-  /** A node of release 0.5 would refuse a claim with this option. */
-  reason: string;
-}
-
 type Notice =
   | { event: "held"; fence: number }
   | { event: "extended"; ms: number }
@@ -73,7 +66,8 @@ const EXPIRED: End = {
 export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   readonly topic: string;
   readonly #registry: Claims;
-  readonly #terms: Terms;
+  /** The options of the claim, as its subject has them. */
+  readonly #terms: string;
   #lease: Lease;
   /** The subscription on the present connection. */
   #subscription: nats.Subscription | undefined;
@@ -92,12 +86,12 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   #leaveTimer: Timer | undefined;
 
   /** @internal */
-  constructor(registry: Claims, topic: string, terms: Terms, ttl: number) {
+  constructor(registry: Claims, topic: string, terms: string, ttl: number) {
     this.topic = topic;
     this.#registry = registry;
     this.#terms = terms;
     this.#lease = registry.leases.add(this, ttl);
-    this.#subscribe("tidings_claim_waits" in (registry.connection.link.client.info ?? {}) ? ",explain=true" : "");
+    this.#subscribe(",explain=true");
     registry.subscribed.add(this);
   }
 
@@ -264,8 +258,7 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
 
   #subscribe(moreTerms: string): void {
     const { client } = this.#registry.connection.link;
-    const reason = "tidings_claim_waits" in (client.info ?? {}) ? this.#terms.reason : "";
-    const subject = `${NOTICES}.${this.#terms.required}${moreTerms}${reason}.${this.topic}`;
+    const subject = `${NOTICES}.${this.#terms}${moreTerms}.${this.topic}`;
     this.#subscription = client.subscribe(subject, {
       callback: (error, received) => void (error ?? this.#receive(received)),
     });
@@ -282,7 +275,7 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   #returnUnread(message: Message): void {
     const { link } = this.#registry.connection;
     const inbox = message.inbox;
-    if (!inbox || !this.#subscription || !link.isUp || !("tidings_resume" in (link.client.info ?? {}))) return;
+    if (!inbox || !this.#subscription || !link.isUp) return;
     link.client.publish(`$TIDINGS.unread.${this.topic}`, `${this.#subscription.getID()} ${inbox}`);
   }
 
@@ -374,9 +367,9 @@ export class Claims implements Observer {
     if (typeof ttl !== "number" || !(ttl >= 1_000 && ttl <= 3_600_000))
       throw errors.invalid(`the TTL of a claim is 1,000 to 3,600,000 milliseconds, not ${ttl}`);
     if (!Number.isSafeInteger(minNodes)) throw errors.invalid(`minNodes must be a whole number, not ${minNodes}`);
-    const required = `ttl=${duration(ttl)},min_nodes=${minNodes},wait=${Boolean(wait)}`;
-    const terms = { required, reason: reasonTerm(options.reason) };
-    checked(topic + terms.reason, "topic with its reason");
+    const reason = reasonTerm(options.reason);
+    checked(topic + reason, "topic with its reason");
+    const terms = `ttl=${duration(ttl)},min_nodes=${minNodes},wait=${Boolean(wait)}${reason}`;
     const { link, requests } = this.connection;
     const problem = `the agent has not got the claim on ${topic} in time`;
     const timedOut = () => (link.isUp ? new errors.TimeoutError("timeout", problem) : errors.disconnected(problem));
@@ -490,7 +483,7 @@ export class Claims implements Observer {
 
   readonly #wakeAll = () => this.#waiting.forEach((wake) => wake());
 
-  async #standBy(topic: string, terms: Terms, ttl: number, waitForAll: boolean, signal: AbortSignal) {
+  async #standBy(topic: string, terms: string, ttl: number, waitForAll: boolean, signal: AbortSignal) {
     const { link } = this.connection;
     // The claim must not overtake an earlier release of its topic.
     const deferred = this.#deferred.get(topic);

@@ -101,7 +101,7 @@ export async function dial(
     ? connectByWebSocket(targets, settings)
     : connectByTcp(targets, settings, options.start);
   const client = await connecting.catch((error) => Promise.reject(explain(error, addresses)));
-  if (!(client.info && "tidings_claims" in client.info)) {
+  if (!(client.info && "tidings_history" in client.info)) {
     await client.close();
     const problem = `the server at ${client.getServer()} is not a Tidings node, or is too old for this SDK`;
     throw new UnavailableError("unavailable", `${problem}; upgrade it, or connect to another address`);

@@ -2,7 +2,7 @@
 
 import { headers as emptyHeaders, type Msg } from "@nats-io/transport-node";
 import type * as answers from "./answers.js";
-import { checkedStart, nodeIsTooOld, type StartOptions } from "./bookmark.js";
+import { checkedStart, type StartOptions } from "./bookmark.js";
 import type { Connection } from "./connection.js";
 import type { GapOptions } from "./gaps.js";
 import { Message } from "./message.js";
@@ -86,8 +86,7 @@ export async function changeHistory(
 }
 
 async function request<T>(connection: Connection, verb: string, fields: object, { timeout, signal }: CallOptions) {
-  const { link, requests } = connection;
-  if (!link.servesHistory) throw nodeIsTooOld(link);
+  const { requests } = connection;
   const parts = [`$TIDINGS.history.${verb}`, JSON.stringify(fields), { timeout, signal }] as const;
   // Never retry `clear`, because a retry would also remove the messages that were published meanwhile.
   return verb === "clear" ? requests.call<T>(...parts) : requests.query<T>(...parts);

@@ -300,14 +300,11 @@ export async function listJobs(
 ): Promise<Listing<JobInfo>> {
   const { state, parent, payloads, limit = Infinity } = options;
   const serial = options.serial?.toString();
-  // A node of release 0.5 ignores these filters. The serial keys of a token user begin with its name.
-  const isWanted = (job: answers.Job) =>
-    (!serial || `/${job.serial ?? ""}`.endsWith(`/${serial}`)) && (!parent || job.parent === parent.toLowerCase());
   let count = 0;
-  const isEnough = (page: answers.JobPage) => (count += page.jobs.filter(isWanted).length) >= limit;
+  const isEnough = (page: answers.JobPage) => (count += page.jobs.length) >= limit;
   const request = { pattern, state, serial, parent, payloads };
   const pages = await directory.pages("$TIDINGS.job.list", request, options, isEnough);
-  const jobs = listingOf(pages, (page) => page.jobs.filter(isWanted).map(infoOf));
+  const jobs = listingOf(pages, (page) => page.jobs.map(infoOf));
   jobs.splice(limit);
   return jobs;
 }

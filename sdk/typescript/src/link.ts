@@ -78,11 +78,7 @@ export class Link {
 
   /** Whether the node keeps the agent's work for its next connection, and resumes the work of earlier connections. */
   get canResume(): boolean {
-    return this.#mayReconnect && "tidings_resume" in (this.#info ?? {});
-  }
-
-  get servesHistory(): boolean {
-    return "tidings_history" in (this.#info ?? {});
+    return this.#mayReconnect;
   }
 
   get epoch(): number {

@@ -113,7 +113,7 @@ export class Resumptions implements Observer {
   reconnected(): void {
     for (const [work, { deadline }] of this.#detached) {
       try {
-        if (this.#link.canResume && performance.now() < deadline + FORGET_MS) work.resume();
+        if (performance.now() < deadline + FORGET_MS) work.resume();
         else this.#abandon(work);
       } catch {
         // The program is draining the NATS client, which then takes no subscriptions.

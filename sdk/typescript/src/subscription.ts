@@ -2,7 +2,7 @@
 
 import type { Msg } from "@nats-io/transport-node";
 import type { Barrier } from "./barrier.js";
-import { type Bookmark, bookmarkFor, nodeIsTooOld, NOTICES, type StartOptions } from "./bookmark.js";
+import { type Bookmark, bookmarkFor, NOTICES, type StartOptions } from "./bookmark.js";
 import type { Connection, Listener } from "./connection.js";
 import type { Metadata } from "./directory.js";
 import { toJson } from "./encoding.js";
@@ -60,9 +60,8 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
   ): Promise<Subscription> {
     const subscription = new Subscription(connection, barrier, topic, options);
     const { metadata = "" } = subscription.#listener;
-    const replays = (options.since ?? options.last) !== undefined;
     try {
-      await subscription.#announce((signal) => subscription.#confirm(signal, metadata, replays), options);
+      await subscription.#announce((signal) => subscription.#confirm(signal, metadata), options);
     } catch (error) {
       subscription.#end();
       throw error;
@@ -84,7 +83,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     this.#barrier = barrier;
     this.#reportGap = (reason, count) => connection.reportGap(onGap, { topic, reason, count });
     this.#mailbox = new Mailbox((dropped) => this.#reportGap("overflow", dropped), backlogMax, backlogBytesMax);
-    const bookmark = bookmarkFor(connection.link, topic, queue, { since, last });
+    const bookmark = bookmarkFor(topic, queue, { since, last });
     this.#bookmark = bookmark;
     this.#cursor = bookmark?.cursor;
     this.#mailbox.onTaken = (message) => {
@@ -166,8 +165,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     const bytes = this.#connection.sizeOf(received);
     const bookmark = this.#bookmark;
     // Unless the subscription begins in the past, a notice comes before the first message with a cursor.
-    if (!bookmark || !(bookmark.hasStart || (received.subject === NOTICES && bookmark.isServed)))
-      return this.#mailbox.push(message, bytes);
+    if (!bookmark || !(bookmark.hasStart || received.subject === NOTICES)) return this.#mailbox.push(message, bytes);
     const notice = headersOf(received)?.get("Tidings-History");
     const { cursor } = message;
     if (!notice && bookmark.cursor !== undefined && this.#mailbox.isFull(bytes)) this.#isBehind = true;
@@ -196,9 +194,8 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
   }
 
   /** Waits until the node has accepted the subscription, and gives its metadata to the others of this topic. */
-  async #confirm(signal: AbortSignal, metadata: string, replays: boolean): Promise<void> {
+  async #confirm(signal: AbortSignal, metadata: string): Promise<void> {
     await this.#connection.requests.ping({ signal }).finally(() => this.#checkJoined());
-    if (replays && !this.#bookmark?.isServed) throw nodeIsTooOld(this.#connection.link);
     if (metadata && !this.#connection.hasMetadata(this.topic, metadata)) await this.#update(signal, metadata);
   }
 

@@ -95,8 +95,7 @@ export class Job extends Envelope {
     super(received);
     this.id = this.header("Tidings-Job") ?? "";
     this.attempt = Number(this.header("Tidings-Attempt"));
-    // A node of release 0.5 does not send this header, so assume a redelivery.
-    this.redelivered = this.header("Tidings-Redelivered") !== "false";
+    this.redelivered = this.header("Tidings-Redelivered") === "true";
     this.#connection = connection;
     this.#reply = received.reply;
     this.#epoch = connection.link.epoch;

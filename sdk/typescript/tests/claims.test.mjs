@@ -132,25 +132,6 @@ test("a holder notices a frozen node, and one that has forgotten it, and only th
   assert.ok(successor.held && !lasting.held && !brief.held);
 });
 
-test("a drain of the previous release starts the successor only when the holder has stopped", async (t) => {
-  const nodes = await NodeProcess.cluster(2, undefined, process.env.PREVIOUS_PROGRAM);
-  const addresses = nodes.map((node) => node.address);
-  const holder = await agentFor(t, addresses);
-  const standby = await agentFor(t, addresses);
-  const claim = await holder.claim("desk", LONG);
-  const following = standby.claim("desk", LONG);
-  await standbys(holder, "desk", 1);
-  nodes[0].signal("SIGUSR2");
-  assert.equal((await claim.lost(PATIENCE)).code, "draining");
-  await eventually(() => standby.node === "n2");
-  for (let count = 0; count < 20; count++) await standby.flush();
-  assert.deepEqual([holder.node, await Promise.race([following, "waiting"])], ["n1", "waiting"]);
-  await claim.release();
-  await holder.claim("next", { wait: false });
-  assert.equal(holder.node, "n2");
-  assert.ok((await following).fence > claim.fence);
-});
-
 test("serial jobs keep their order across a retry and a resubmission", async (t) => {
   const boss = await agentFor(t, n1);
   const agent = await agentFor(t, n2);
@@ -204,10 +185,4 @@ test("others see the reason of a claim", async (t) => {
   await holder.claim("long", { reason: `!${"🙂".repeat(5000)}` });
   assert.equal((await other.claim("short", { wait: false }).catch((error) => error)).holder.reason, reason);
   assert.match((await other.claims("long"))[0].holder.reason, /^!🙂/);
-});
-
-test("a node of the previous release grants a claim with a reason", async (t) => {
-  const { address } = await NodeProcess.alone("", process.env.PREVIOUS_PROGRAM);
-  const agent = await agentFor(t, address);
-  assert.ok((await agent.claim("a", { reason: "why" })).held);
 });

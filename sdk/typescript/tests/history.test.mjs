@@ -152,22 +152,3 @@ test("a user with a token reads and catches up by WebSocket, and only the backen
   assert.ok((await backend.dropHistory("chat.*")).hadRule);
   await assert.rejects(backend.history("chat.ann"), { code: "no_history" });
 });
-
-test("a reader that reconnects to the previous release is told of a gap, and goes on", async (t) => {
-  const node = await NodeProcess.alone();
-  const { agent, gaps } = await readerFor(t, node.address);
-  await agent.keepHistory("room");
-  const room = await agent.join("room");
-  const since = room.cursor;
-  await node.kill();
-  node.removeData();
-  await node.start(process.env.PREVIOUS_PROGRAM);
-  await eventually(() => gaps.length > 0);
-  assert.deepEqual(reasonsOf(gaps), { room: "reconnected" });
-  await agent.publish("room", 1);
-  assert.deepEqual([await read(room, 1), room.cursor], [[1], undefined]);
-
-  await assert.rejects(agent.join("room", { since }), /has no history: upgrade it/);
-  await assert.rejects(agent.join("room", { last: 1 }), /has no history: upgrade it/);
-  await assert.rejects(agent.history("room"), /has no history: upgrade it/);
-});

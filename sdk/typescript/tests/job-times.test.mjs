@@ -49,17 +49,3 @@ test("a schedule runs now, shows its runs, and is spared", async (t) => {
   const { scheduleCount, schedules } = await agent.cancelJobs("hourly");
   assert.deepEqual([scheduleCount, schedules], [1, [{ id: schedule.id, topic: "hourly", name: "n" }]]);
 });
-
-test("the previous release runs no job early", async (t) => {
-  const [old] = await devCluster(1, process.env.PREVIOUS_PROGRAM);
-  const agent = await agentFor(t, old.client);
-  const delayed = await agent.submit("later", "", { after: HOUR });
-  assert.ok((await delayed.info()).due > new Date());
-  const begun = [];
-  await agent.worker("early", (job) => {
-    begun.push(performance.now());
-    if (job.attempt === 1) throw new RetryAfter(500);
-  });
-  await (await agent.submit("early", "", { attempts: 1 })).result(PATIENCE);
-  assert.ok(begun[1] - begun[0] > 400);
-});

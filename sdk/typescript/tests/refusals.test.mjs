@@ -2,7 +2,9 @@
 
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
+import { once } from "node:events";
 import { writeFileSync } from "node:fs";
+import { createServer } from "node:net";
 import { test } from "node:test";
 import * as tidings from "tidings";
 import {
@@ -125,6 +127,23 @@ test("the first connection fails with an error that says what to do", async () =
     code: "invalid",
     message: /^http:\/\/n1 is not/,
   });
+});
+
+/** Returns the address of a server that greets with `info`, and answers each ping with `answer`. */
+async function fakeNode(t, info, answer) {
+  const server = createServer((socket) => {
+    socket.unref().on("error", () => {});
+    socket.write(`INFO ${JSON.stringify({ version: "2.10.0", headers: true, max_payload: 1000, ...info })}\r\n`);
+    socket.on("data", (data) => data.includes("PING") && socket.write(`${answer}\r\n`));
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close());
+  return server.address().port;
+}
+
+test("a node that is too old is refused", async (t) => {
+  const address = await fakeNode(t, { tidings: "0.5.0", tidings_claims: true }, "PONG");
+  await assert.rejects(agentFor(t, address), { code: "unavailable", message: /too old/ });
 });
 
 test("lost permissions end a subscription, and lost credentials the agent", async (t) => {

@@ -274,17 +274,3 @@ test("the work of an agent that does not reconnect ends with its connection", as
   await outage(node, agent);
   assert.deepEqual([claim.held, job.signal.aborted, job.headers["Tidings-Resumable"]], [false, true, undefined]);
 });
-
-test("work stops if the next node is of the previous release, and then ends with its connection", async (t) => {
-  const node = await NodeProcess.alone();
-  const previous = await NodeProcess.alone("", process.env.PREVIOUS_PROGRAM);
-  const agent = await agentFor(t, [node.address, previous.address]);
-  const claim = await agent.claim("desk", LONG);
-  const { job } = await beginJob(agent, agent);
-  await node.kill();
-  await eventually(() => agent.connected && !agent.nats.info.tidings_resume);
-  assert.deepEqual([claim.signal.reason.code, job.signal.reason.code], ["disconnected", "disconnected"]);
-  const next = await agent.claim("desk", LONG);
-  await outage(previous, agent, "SIGKILL");
-  assert.equal(next.signal.reason.code, "disconnected");
-});

@@ -462,8 +462,7 @@ class Agent:
         key = None if serial is None else str(serial)
         given = {"pattern": pattern, "state": state, "serial": key, "parent": parent, "payloads": payloads}
         options = {name: value for name, value in given.items() if value is not None}
-        jobs_in = functools.partial(_jobs.jobs_in, serial=key, parent=parent)
-        return await self._directory.collect("$TIDINGS.job.list", jobs_in, options, timeout, limit)
+        return await self._directory.collect("$TIDINGS.job.list", _jobs.jobs_in, options, timeout, limit)
 
     async def cancel_jobs(
         self,

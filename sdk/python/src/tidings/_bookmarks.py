@@ -2,7 +2,6 @@
 
 import re
 
-from ._connection import Connection
 from ._link.session import FROM_PREFIX
 from .errors import InvalidError
 
@@ -16,12 +15,9 @@ _CURSOR = re.compile(r"[!-\-/-~]{1,1000}")
 class Bookmark:
     """The place after everything that has entered a subscription's backlog. The subscription resumes there."""
 
-    def __init__(self, connection: Connection, since: str | None, last: int | None) -> None:
-        self._connection = connection
+    def __init__(self, since: str | None, last: int | None) -> None:
         self.cursor = since
         self._last = last
-        self.is_served = False
-        """Whether the current node supports history. If it does not, publishers can forge the history headers."""
         self.has_missed = False
         """Whether the subscription has restarted without resuming at this bookmark, and has yet to report the gap."""
 
@@ -35,20 +31,12 @@ class Bookmark:
         self._last = None
 
     def prefix(self) -> str:
-        """Returns what precedes the topic in a subscription that begins here, on the present node."""
-        self.is_served = serves_history(self._connection)
-        if not self.is_served:
-            # This node's messages have no cursors, so a later replay from here would repeat them.
-            self.has_missed |= self.has_start
-            self.move(None)
-            return ""
+        """Returns what precedes the topic in a subscription that begins here."""
         start = self.cursor or ("now" if self._last is None else f"last-{self._last}")
         return f"{FROM_PREFIX}{start}."
 
 
-def bookmark_for(
-    connection: Connection, topic: str, queue: str | None, since: str | None, last: int | None
-) -> Bookmark | None:
+def bookmark_for(topic: str, queue: str | None, since: str | None, last: int | None) -> Bookmark | None:
     """Returns None for a subscription that cannot follow a history."""
     check_start(since, last)
     if queue is not None:
@@ -58,7 +46,7 @@ def bookmark_for(
     elif len(topic.encode()) > TOPIC_BYTES_MAX:
         obstacle = f"a topic of more than {TOPIC_BYTES_MAX} bytes"
     else:
-        return Bookmark(connection, since, last)
+        return Bookmark(since, last)
     if since is not None or last is not None:
         raise InvalidError(f"`since` and `last` cannot be used with {obstacle}")
     return None
@@ -69,12 +57,3 @@ def check_start(since: str | None, last: int | None) -> None:
         raise InvalidError(f"{since!r} is not a cursor: pass that of a message or a subscription")
     if last is not None and (type(last) is not int or last < 0):
         raise InvalidError(f"`last` must be a number of messages, not {last!r}")
-
-
-def serves_history(connection: Connection) -> bool:
-    return "tidings_history" in connection.link.session.info
-
-
-def node_is_too_old(connection: Connection) -> InvalidError:
-    node = connection.link.session.info["server_name"]
-    return InvalidError(f"the node {node} has no history: upgrade it to release 0.6 or later")

@@ -57,14 +57,13 @@ class Claim:
     After a loss, stop the work and then release the claim, because a successor waits for that for up to the TTL.
     """
 
-    def __init__(self, registry: "Claims", topic: str, options: str, reason_option: str, ttl: float) -> None:
+    def __init__(self, registry: "Claims", topic: str, options: str, ttl: float) -> None:
         self.topic = topic
         self.fence: int = 0
         """The fencing number. It exceeds the number of every earlier holder that the nodes know of."""
         self._registry = registry
         self._connection = registry.connection
         self._options = options
-        self._reason_option = reason_option
         self._sid = next(_sids)
         self._first_notice: asyncio.Future[None] = self._connection.loop.create_future()
         self._is_handed_over = False
@@ -78,7 +77,7 @@ class Claim:
         self._detached_until = math.inf
         """The end of the claim unless it is resumed. The lease cannot tell, because any pong renews that."""
         registry.subscribed.add(self)
-        self._subscribe(",explain=true" if "tidings_claim_waits" in self._connection.link.session.info else "")
+        self._subscribe(",explain=true")
 
     @property
     def held(self) -> bool:
@@ -167,8 +166,6 @@ class Claim:
 
     def _subscribe(self, option: str) -> None:
         self._session = self._connection.link.session
-        if "tidings_claim_waits" in self._session.info:  # A node of release 0.5 would refuse the claim.
-            option += self._reason_option
         self._session.subscribe(self._sid, f"{NOTICES}.{self._options}{option}.{self.topic}", "", self._receive)
 
     async def _wait_for_turn(self, wait_for_all: bool) -> _End | None:
@@ -200,7 +197,7 @@ class Claim:
 
     def _return_unread(self, reply: str) -> None:
         """Lets a request fail now instead of timing out. The node does that itself for an assured message."""
-        if reply.startswith(self._connection.answer_on) and "tidings_resume" in self._session.info:
+        if reply.startswith(self._connection.answer_on):
             self._session.publish(f"$TIDINGS.unread.{self.topic}", "", f"{self._sid} {reply}".encode(), b"")
 
     def _on_notice(self, notice: dict[str, Any]) -> None:
@@ -340,13 +337,13 @@ class Claims(Observer):
                 return await self.take(topic, ttl, min_nodes, False, wait_for_all, reason, None)
             except ClaimTakenError as taken:
                 raise errors.TimeoutError(str(taken)) from taken
-        options = _options(ttl, min_nodes, wait)
         reason_option = _reason_option(reason)
+        options = _options(ttl, min_nodes, wait) + reason_option
         checked_name(topic + reason_option, "topic with its reason")
         deadline = self.connection.deadline(timeout or None)
         try:
             async with asyncio.timeout_at(None if wait and timeout is None else deadline):
-                return await self._stand_by(topic, options, reason_option, ttl, wait_for_all)
+                return await self._stand_by(topic, options, ttl, wait_for_all)
         except TimeoutError:
             kind = errors.TimeoutError if self.connection.link.is_up else DisconnectedError
             raise kind(f"the agent has not got the claim on {topic} in time") from None
@@ -385,7 +382,7 @@ class Claims(Observer):
         while not condition() and self.connection.loop.time() < min(deadline, self.stop_deadline or 0):
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _stand_by(self, topic: str, options: str, reason_option: str, ttl: float, wait_for_all: bool) -> Claim:
+    async def _stand_by(self, topic: str, options: str, ttl: float, wait_for_all: bool) -> Claim:
         while True:
             await self.connection.ready(math.inf)
             if self.stop_deadline is not None:
@@ -393,7 +390,7 @@ class Claims(Observer):
             if topic in self.resuming:  # The topic would seem taken by a claim that the program has released.
                 await asyncio.sleep(POLL_SECONDS)
                 continue
-            claim = Claim(self, topic, options, reason_option, ttl)
+            claim = Claim(self, topic, options, ttl)
             end = await claim._wait_for_turn(wait_for_all)
             if end is None:
                 return claim

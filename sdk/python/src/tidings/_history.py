@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from . import _answers
-from ._bookmarks import check_start, node_is_too_old, serves_history
+from ._bookmarks import check_start
 from ._connection import Connection
 from ._messages import Message
 from ._wire import checked_name, encode
@@ -86,9 +86,6 @@ async def _query(connection: Connection, verb: str, fields: dict[str, Any], dead
 
 
 async def _call(connection: Connection, verb: str, fields: dict[str, Any], deadline: float) -> Any:
-    await connection.ready(deadline)
-    if not serves_history(connection):
-        raise node_is_too_old(connection)
     given = {name: value for name, value in fields.items() if value is not None}
     return await connection.call(f"$TIDINGS.history.{verb}", encode(given), b"", deadline)
 

@@ -152,14 +152,8 @@ def _time(unix_ms: int) -> datetime:
     return datetime.fromtimestamp(unix_ms / 1000, UTC)
 
 
-def jobs_in(page: _answers.JobPage, serial: str | None, parent: str | None) -> list[JobInfo]:
-    """Filters again, because a node of release 0.5 does not. The serial keys of a token user begin with its name."""
-    return [
-        JobInfo._of(job)
-        for job in page["jobs"]
-        if (not serial or f"/{job.get('serial', '')}".endswith(f"/{serial}"))
-        and (not parent or job.get("parent") == parent.lower())
-    ]
+def jobs_in(page: _answers.JobPage) -> list[JobInfo]:
+    return [JobInfo._of(job) for job in page["jobs"]]
 
 
 class JobHandle:

@@ -107,10 +107,7 @@ class Resumer(Observer):
 
     def _on_resubscribed(self) -> None:
         for work in [*self._detached]:
-            if self._link.can_resume:
-                work._resume()
-            else:
-                self._forget(work)
+            work._resume()
 
     def _on_closed(self, error: TidingsError | None) -> None:
         self._unconfirmed.clear()

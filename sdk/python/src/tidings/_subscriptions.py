@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from . import _history
 from ._backlog import Backlog
-from ._bookmarks import NOTICES, Bookmark, bookmark_for, node_is_too_old
+from ._bookmarks import NOTICES, Bookmark, bookmark_for
 from ._connection import PRESENCE_PREFIX, Connection, Listener, Observer
 from ._gaps import Gap, GapHandler, GapReason, report
 from ._messages import Message
@@ -113,7 +113,7 @@ class Subscription:
         message = Message(self._connection, topic, reply, data, headers)
         bookmark = self._bookmark
         # Unless the subscription begins in the past, a notice comes before the first message with a cursor.
-        is_following = bookmark and (bookmark.has_start or (topic == NOTICES and bookmark.is_served))
+        is_following = bookmark and (bookmark.has_start or topic == NOTICES)
         if bookmark and is_following and not self._admit(bookmark, message, size):
             return
         while self._is_full(size):
@@ -230,15 +230,13 @@ class Subscriptions(Observer):
         queue = "" if subscription.queue is None else checked_name(subscription.queue, "queue group")
         encoded = _encode_metadata(metadata)
         initial = encoded or self.metadata.get(topic, b"")
-        subscription._bookmark = bookmark = bookmark_for(self.connection, topic, subscription.queue, since, last)
+        subscription._bookmark = bookmark_for(topic, subscription.queue, since, last)
         subscription.cursor = since
         subscription._listener = await self.connection.listen(
             topic, queue, subscription._receive, subscription._end, initial, deadlines(), subscription._prefix
         )
         self._by_topic.setdefault(topic, []).append(subscription)
         try:
-            if bookmark and bookmark.has_missed:
-                raise node_is_too_old(self.connection)
             await self._share_metadata(topic, encoded or self.metadata.get(topic, initial), deadlines())
             if wait_for_all:
                 subscription.everywhere = await self.barrier(deadlines())

@@ -74,8 +74,7 @@ class Job(Delivery):
     @property
     def redelivered(self) -> bool:
         """Whether a worker may have begun the job before, or even finished it. If so, check for its effects first."""
-        # A node of release 0.5 does not send this header, so assume a redelivery.
-        return self.headers.get("Tidings-Redelivered") != "false"
+        return self.headers.get("Tidings-Redelivered") == "true"
 
     @overload
     def parse(self, model: type[T]) -> T: ...

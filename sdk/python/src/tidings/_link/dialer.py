@@ -238,7 +238,7 @@ class Dialer:
             session.write(b"SUB $TIDINGS.senders senders\r\n")
         # The node describes itself again after its first pong, with the addresses of the other nodes.
         await round_trip()
-        if not session.info.get("tidings_claims"):
+        if not session.info.get("tidings_history"):
             raise _NotANodeError
 
 

@@ -48,7 +48,7 @@ class Link:
         self.guest: Guest | None = None
         self.is_up = False
         self.is_open = False
-        self.can_resume = False
+        self.can_resume = dialer.options.allow_reconnect
         """Whether jobs and claims can outlive the session, and the session can take over those of an earlier one."""
         self.is_inherited = False
         """Whether this process is a fork of the one that has connected."""
@@ -88,7 +88,6 @@ class Link:
     def _begin(self, session: Session) -> None:
         self.session = session
         self.is_up = True
-        self.can_resume = self._options.allow_reconnect and bool(session.info.get("tidings_resume"))
         session.handler = self
         session.keep_alive(self._options.ping_interval, self._options.max_outstanding_pings)
         self._discover()
