@@ -20,6 +20,7 @@ import tidings
 
 PATIENCE = 30
 PROGRAM = tidings.find_program()
+ALL = [">"]
 
 _unused_ports = random.sample(range(20_000, 32_000), 12_000)
 
@@ -38,10 +39,18 @@ def run(*arguments: object) -> None:
     subprocess.run([PROGRAM, *map(str, arguments)], check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE)
 
 
-def identity(name: str, role: str) -> str:
-    """Returns the settings for an identity whose token is its name, and for a role of its own."""
+def identity(name: str, **role: object) -> str:
+    """Returns the settings for an identity whose token is its name, and for a role of its own with these keys."""
     token = hashlib.sha256(name.encode()).hexdigest()
-    return f'[[identities]]\nname = "{name}"\nrole = "{name}"\ntoken = "sha256:{token}"\n[roles.{name}]\n{role}\n'
+    lines = [f"[[identities]]\nname = '{name}'\nrole = '{name}'\ntoken = 'sha256:{token}'\n[roles.{name}]"]
+    for key, value in role.items():
+        parts = {f"{key}.{part}": value[part] for part in value} if isinstance(value, dict) else {key: value}
+        lines += [f"{path} = {json.dumps(part)}" for path, part in parts.items()]
+    return "\n".join(lines) + "\n"
+
+
+def all_but(pattern: str) -> dict[str, list[str]]:
+    return {"allow": ALL, "deny": [pattern]}
 
 
 async def until(condition: Callable[[], object]) -> None:

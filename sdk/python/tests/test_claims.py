@@ -5,7 +5,7 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from nodes import PATIENCE, cluster, identity, until
+from nodes import ALL, PATIENCE, cluster, identity, until
 
 import tidings
 
@@ -175,7 +175,7 @@ async def test_drain_starts_the_successor_only_when_a_holder_that_cannot_move_ha
 
 
 async def test_refused_claim_raises_its_cause(tmp_path):
-    with cluster(tmp_path, settings=identity("ann", 'subscribe = ["desk"]')) as (node,):
+    with cluster(tmp_path, settings=identity("ann", publish=ALL, subscribe=["desk"])) as (node,):
         async with tidings.connect(node.client, token="ann") as agent:
             for kind, call in [
                 (tidings.DeniedError, agent.claim("secret")),
@@ -186,7 +186,7 @@ async def test_refused_claim_raises_its_cause(tmp_path):
                 with pytest.raises(kind):
                     await call
             claim = await agent.claim("desk", ttl=LONG)
-            node.reload(identity("ann", "subscribe = []"))
+            node.reload(identity("ann", publish=ALL))
             assert (await claim.lost()).code == "denied"
 
 

@@ -7,7 +7,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from nodes import PATIENCE, cluster, identity, until
+from nodes import ALL, PATIENCE, cluster, identity, until
 
 import tidings
 import tidings.blocking
@@ -142,7 +142,7 @@ async def test_reader_that_was_away_for_too_long_is_told(servers, caplog):
 
 
 def test_history_is_declared_read_cleared_and_dropped(tmp_path):
-    settings = identity("admin", "history = true") + identity("guest", "")
+    settings = identity("admin", publish=ALL, subscribe=ALL, history=True) + identity("guest", publish=ALL, subscribe=ALL)
     with cluster(tmp_path, settings=settings) as (node,), tidings.blocking.connect(node.client, token="admin") as agent:
         assert agent.keep_history("team.>", last=5000, time=60) == tidings.HistoryChange(False, [])
         assert agent.history_rules() == [tidings.HistoryRule("team.>", 5000, 60)]

@@ -2,7 +2,7 @@ import asyncio
 import os
 
 import pytest
-from nodes import cluster, identity, until
+from nodes import ALL, all_but, cluster, identity, until
 
 import tidings
 
@@ -48,8 +48,8 @@ async def test_subscriptions_to_one_topic_share_the_newest_metadata(servers):
 
 
 async def test_refused_metadata_is_raised_by_its_join_and_makes_no_member(tmp_path):
-    role = 'publish = { deny = ["$TIDINGS.presence.plain"] }'
-    with cluster(tmp_path, settings=identity("guest", role)) as (node,):
+    settings = identity("guest", publish=all_but("$TIDINGS.presence.plain"), subscribe=ALL)
+    with cluster(tmp_path, settings=settings) as (node,):
         async with tidings.connect(node.client, token="guest") as agent:
             watch = await agent.watch("*")
             with pytest.raises(tidings.DeniedError, match="presence"):
@@ -64,11 +64,11 @@ async def test_refused_metadata_is_raised_by_its_join_and_makes_no_member(tmp_pa
 
 
 async def test_subscription_outlives_metadata_that_a_node_refuses_to_restore(tmp_path, caplog):
-    with cluster(tmp_path, settings=identity("guest", "")) as (node,):
+    with cluster(tmp_path, settings=identity("guest", publish=ALL, subscribe=ALL)) as (node,):
         async with tidings.connect(node.client, token="guest", on_gap=lambda _: None) as agent:
             team = await agent.join("team", metadata={"n": 1})
             node.kill()
-            node.config.write_text(identity("guest", 'publish = { deny = ["$TIDINGS.presence.team"] }'))
+            node.config.write_text(identity("guest", publish=all_but("$TIDINGS.presence.team"), subscribe=ALL))
             node.start()
             await until(lambda: "cannot restore the metadata of team" in caplog.text)
             await agent.publish("team", "hello")

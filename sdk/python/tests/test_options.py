@@ -11,7 +11,7 @@ import subprocess
 import nats
 import nkeys
 import pytest
-from nodes import PATIENCE, cluster, free_port, identity, until
+from nodes import ALL, PATIENCE, cluster, free_port, identity, until
 
 import tidings
 
@@ -59,7 +59,8 @@ async def test_agent_logs_in_with_a_key_or_a_changing_token(tmp_path):
     seed = base64.b32encode(seed + binascii.crc_hqx(seed, 0).to_bytes(2, "little")).rstrip(b"=")
     (tmp_path / "seed").write_bytes(seed + b"\n")
     key = nkeys.from_seed(bytearray(seed)).public_key.decode()
-    settings = identity("one", "") + identity("two", "") + f'[[identities]]\nname = "k"\nrole = "one"\nnkey = "{key}"'
+    settings = identity("one", publish=ALL, subscribe=ALL) + identity("two", publish=ALL, subscribe=ALL)
+    settings += f'[[identities]]\nname = "k"\nrole = "one"\nnkey = "{key}"'
 
     async def own_identity(agent):
         async with agent.join("a") as messages:

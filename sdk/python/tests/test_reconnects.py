@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 import pytest
-from nodes import PATIENCE, cluster, identity, until
+from nodes import ALL, PATIENCE, cluster, identity, until
 
 import tidings
 
@@ -145,9 +145,10 @@ async def test_running_job_ends_before_the_agent_leaves_a_draining_node(tmp_path
 
 
 async def test_agent_ends_when_its_identity_is_removed(tmp_path):
-    with cluster(tmp_path, settings=identity("admin", "") + identity("guest", "")) as (node,):
+    admin = identity("admin", publish=ALL, subscribe=ALL, work=ALL)
+    with cluster(tmp_path, settings=admin + identity("guest", publish=ALL, subscribe=ALL, work=ALL)) as (node,):
         agent = await tidings.connect(node.client, token="guest")
-        node.reload(identity("admin", ""))
+        node.reload(admin)
         with pytest.raises(tidings.DeniedError):
             await agent.run_forever()
 

@@ -1,16 +1,16 @@
 import asyncio
 
 import pytest
-from nodes import cluster, free_port, identity
+from nodes import ALL, all_but, cluster, free_port, identity
 
 import tidings
 
 SETTINGS = (
-    identity("admin", "")
-    + identity("narrow", 'publish = ["kb.>"]\nsubscribe = ["kb.>"]\nallow_responses = { max = 1 }\nview = "nothing"')
-    + identity("small", "payload_bytes_max = 1000\nsubscriptions_max = 2")
-    + identity("slow", 'publish_rate = "1/h"')
-    + identity("guest", 'publish = { deny = ["secret"] }\nsubscribe = { deny = ["secret"] }')
+    identity("admin", publish=ALL, subscribe=ALL, work=ALL, describe=True)
+    + identity("narrow", publish=["kb.>"], subscribe=["kb.>"], allow_responses={"max": 1})
+    + identity("small", publish=ALL, subscribe=ALL, payload_bytes_max=1000, subscriptions_max=2)
+    + identity("slow", publish=ALL, subscribe=ALL, publish_rate="1/h")
+    + identity("guest", publish=all_but("secret"), subscribe=all_but("secret"), work=all_but("secret"))
 )
 
 
@@ -102,10 +102,10 @@ async def test_role_without_inbox_barrier_and_gaps_can_join_publish_reply_and_wo
 
 
 async def test_subscription_that_new_permissions_forbid_raises(tmp_path):
-    with cluster(tmp_path, settings=identity("guest", "")) as (node,):
+    with cluster(tmp_path, settings=identity("guest", publish=ALL, subscribe=ALL)) as (node,):
         async with tidings.connect(node.client, token="guest") as agent:
             messages = await agent.join("secret")
-            node.reload(identity("guest", 'subscribe = { deny = ["secret"] }'))
+            node.reload(identity("guest", publish=ALL, subscribe=all_but("secret")))
             with pytest.raises(tidings.DeniedError):
                 await anext(messages)
 

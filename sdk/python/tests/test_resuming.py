@@ -6,7 +6,7 @@ import signal
 import threading
 
 import pytest
-from nodes import PATIENCE, cluster, identity, until
+from nodes import ALL, PATIENCE, cluster, identity, until
 
 import tidings
 import tidings.blocking
@@ -140,7 +140,7 @@ async def test_holder_leaves_a_draining_node_with_its_claim(tmp_path):
 
 async def test_forced_reconnect_keeps_the_work_of_an_agent_with_few_rights(tmp_path):
     work = Work()
-    settings = identity("boss", "") + identity("ann", 'subscribe = ["desk", "work"]\npublish = []')
+    settings = identity("boss", publish=ALL, subscribe=ALL) + identity("ann", subscribe=["desk"], work=["work"])
     with cluster(tmp_path, settings=settings) as (node,):
         async with tidings.connect(node.client, token="ann") as ann, tidings.connect(node.client, token="boss") as boss:
             claim = await ann.claim("desk", ttl=LONG)
@@ -212,11 +212,11 @@ async def test_job_that_was_cancelled_during_the_outage_is_stopped(tmp_path):
 
 
 async def test_refused_claim_is_lost_with_the_code_of_the_node(tmp_path):
-    with cluster(tmp_path, settings=identity("ann", "")) as (node,):
+    with cluster(tmp_path, settings=identity("ann", publish=ALL, subscribe=ALL, work=ALL)) as (node,):
         async with tidings.connect(node.client, token="ann") as agent:
             claim = await agent.claim("desk", ttl=LONG)
             async with outage(node, agent):
-                node.config.write_text(identity("ann", "subscribe = []"))
+                node.config.write_text(identity("ann", publish=ALL))
             assert (await claim.lost()).code == "denied"
 
 

@@ -2,7 +2,7 @@ import asyncio
 import signal
 
 import pytest
-from nodes import PATIENCE, cluster, identity, until
+from nodes import ALL, all_but, PATIENCE, cluster, identity, until
 
 import tidings
 
@@ -103,12 +103,12 @@ async def test_cancelled_call_loses_nothing_and_dropped_readers_free_their_place
 
 @pytest.mark.parametrize("denied", ["stream.>", "_INBOX.>"])
 async def test_waiting_reader_learns_that_it_has_lost_a_permission(tmp_path, denied):
-    with cluster(tmp_path, settings=identity("guest", "")) as (node,):
+    with cluster(tmp_path, settings=identity("guest", publish=ALL, subscribe=ALL)) as (node,):
         async with tidings.connect(node.client, token="guest") as agent, agent.stream() as stream:
             await stream.write("a")
             reader = agent.follow(stream.id)
             await anext(reader)
-            node.reload(identity("guest", f'subscribe.deny = ["{denied}"]'))
+            node.reload(identity("guest", publish=ALL, subscribe=all_but(denied)))
             with pytest.raises(tidings.DeniedError):
                 await anext(reader)
 

@@ -7,7 +7,7 @@ import threading
 import time
 
 import pytest
-from nodes import PATIENCE, cluster, identity, until
+from nodes import ALL, PATIENCE, cluster, identity, until
 
 import tidings
 import tidings.blocking
@@ -34,7 +34,8 @@ work = ["box.{{user}}.>"]
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with cluster(tmp_path_factory.mktemp("tokens"), settings=SETTINGS + identity("backend", "")) as (node,):
+    backend = identity("backend", publish=ALL, subscribe=ALL, work=ALL)
+    with cluster(tmp_path_factory.mktemp("tokens"), settings=SETTINGS + backend) as (node,):
         yield node.client
 
 

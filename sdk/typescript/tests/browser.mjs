@@ -33,7 +33,7 @@ const SETTINGS = `
   token_keys = [{ name = "web", secret = "${SECRET}", roles = ["chat"] }]
   roles.chat = { publish = ["chat.{user}.>"], subscribe = ["chat.{user}.>", "lobby"] }
   identities = [{ name = "backend", role = "backend", token = "sha256:${hash("sha256", "backend")}" }]
-  roles.backend = { work = [">"], history = true }`;
+  roles.backend = { publish = [">"], subscribe = [">"], work = [">"], history = true }`;
 const node = await NodeProcess.alone(`${SETTINGS}
   gateway.websocket = "${secureAddress}"
   gateway.tls = { cert = "${cwd}/cert", key = "${cwd}/key" }`);

@@ -125,7 +125,7 @@ test("a user with a token reads and catches up by WebSocket, and only the backen
     token_keys = [{ name = "web", secret = "${SECRET}", roles = ["chat"] }]
     roles.chat = { publish = ["chat.{user}"], subscribe = ["chat.{user}"] }
     identities = [{ name = "backend", role = "backend", token = "sha256:${hash("sha256", "backend")}" }]
-    roles.backend = { history = true }`);
+    roles.backend = { publish = [">"], subscribe = [">"], history = true }`);
   const backend = await agentFor(t, node.address, { token: "backend" });
   const { agent, gaps } = await readerFor(t, node.webSocket, { token: tokenFor("ann") });
   const change = await backend.keepHistory("chat.*", { last: 5000, time: 600_000 });

@@ -19,11 +19,12 @@ import {
   within,
 } from "./support.mjs";
 
+const MESSAGES = 'publish = [">"]\nsubscribe = [">"]';
 const ROLES = {
-  free: "",
-  narrow: 'publish = ["kb.>"]\nsubscribe = ["kb.>", "_INBOX.>"]\nview = "nothing"',
+  free: `${MESSAGES}\nwork = [">"]`,
+  narrow: 'publish = ["kb.>"]\nsubscribe = ["kb.>", "_INBOX.>"]',
   mute: 'publish = ["kb.>"]\nsubscribe = ["kb.>"]',
-  small: 'payload_bytes_max = 1000\nsubscriptions_max = 2\npublish_rate = "1/h"',
+  small: `${MESSAGES}\npayload_bytes_max = 1000\nsubscriptions_max = 2\npublish_rate = "1/h"`,
 };
 
 /** Each role has one identity, and the role's name is also its token. */

@@ -16,7 +16,7 @@ const SETTINGS = `
   ]
   roles.chat = { publish = ["chat.{user}", "lobby.*"], subscribe = ["chat.{user}"], work = ["chat.{user}"] }
   identities = [{ name = "backend", role = "backend", token = "sha256:${hash("sha256", "backend")}" }]
-  roles.backend = {}`;
+  roles.backend = { publish = [">"], subscribe = [">"], work = [">"] }`;
 const { address, webSocket } = await NodeProcess.alone(SETTINGS);
 
 const fail = () => Promise.reject(new Error("the backend is down"));
