@@ -1,6 +1,7 @@
 /** Makes a new connection to a node. */
 
 import * as nats from "@nats-io/transport-node";
+import { type Address, DEFAULT_PORT, isWebSocket, parseAddresses } from "./addresses.js";
 import { Backoff, randomPause } from "./backoff.js";
 import {
   DeniedError,
@@ -53,7 +54,15 @@ export interface ConnectOptions
 
 type DialOptions = ConnectOptions & { token?: string | undefined };
 
-const DEFAULT_PORT = "4222";
+/** The fields of CONNECT that identify the agent. */
+interface Login {
+  user?: string;
+  pass?: string;
+  auth_token?: string;
+}
+
+/** These may have secrets, so the NATS client does not get them as options, which it shows when a program logs it. */
+const LOGIN_OPTIONS = ["servers", "token", "user", "password"];
 /** The longest time for one attempt to connect. */
 const ATTEMPT_MS = 10_000;
 const DEFAULTS = {
@@ -83,24 +92,28 @@ export async function dial(
   server?: nats.Server,
 ): Promise<nats.NatsConnection> {
   const addresses = parseAddresses(options.servers ?? (environment("TIDINGS_SERVER") || DEFAULT_PORT));
-  const given = Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
+  const urls = addresses.map(({ url }) => url);
+  const login = loginOf(options, addresses);
+  const given = Object.fromEntries(
+    Object.entries(options).filter(([name, value]) => value !== undefined && !LOGIN_OPTIONS.includes(name)),
+  );
   const settings: nats.NodeConnectionOptions = {
     ...DEFAULTS,
     ...given,
-    ...credentials(options, addresses),
+    authenticator: [options.authenticator ?? [], () => login as nats.Auth].flat(),
     timeout: Math.min(options.timeout ?? ATTEMPT_MS, ATTEMPT_MS),
   };
-  if (addresses.some((address) => address.protocol === "tls:")) settings.tls ??= {};
+  if (urls.some(({ protocol }) => protocol === "tls:")) settings.tls ??= {};
   if (options.reconnect ?? true) settings.authenticator = [settings.authenticator ?? [], newResumeKey()].flat();
   const hasOwnPacing = PACING.some((name) => name in given);
   const backoff = isBrowser && !hasOwnPacing ? new Backoff(isUrgent) : undefined;
   if (!hasOwnPacing) settings.reconnectDelayHandler = () => reconnectPause(isUrgent(), Boolean(settings.tls));
   if (backoff) settings.reconnectToServer ??= backoff.delay;
-  const targets = server ? [parseAddress(server.src)] : addresses;
-  const connecting = addresses.some(isWebSocket)
+  const targets = server ? [parseAddresses(server.src)[0].url] : urls;
+  const connecting = urls.some(isWebSocket)
     ? connectByWebSocket(targets, settings)
     : connectByTcp(targets, settings, options.start);
-  const client = await connecting.catch((error) => Promise.reject(explain(error, addresses)));
+  const client = await connecting.catch((error) => Promise.reject(explain(error, urls)));
   if (!(client.info && "tidings_history" in client.info)) {
     await client.close();
     const problem = `the server at ${client.getServer()} is not a Tidings node, or is too old for this SDK`;
@@ -179,49 +192,17 @@ function findRefusedHost(servers: string[], timeout: number | undefined): Promis
   return Promise.any(servers.map(probe)).catch(() => undefined);
 }
 
-function isWebSocket({ protocol }: URL): boolean {
-  return protocol === "ws:" || protocol === "wss:";
-}
-
-function parseAddresses(servers: string | number | string[]): URL[] {
-  const entries = [servers].flat().flatMap((list) => String(list).split(","));
-  const addresses = entries
-    .map((entry) => entry.trim())
-    .filter(Boolean)
-    .map(parseAddress);
-  if (addresses.length === 0) throw invalid("the list of servers is empty");
-  return addresses;
-}
-
-function parseAddress(text: string): URL {
-  const withHost = text.replace(/^:?(\d+)$/, "127.0.0.1:$1");
-  const url = withHost.includes("://") ? withHost : `nats://${withHost}`;
-  const address = URL.canParse(url) ? new URL(url) : undefined;
-  if (!address?.hostname || !["nats:", "tls:", "ws:", "wss:"].includes(address.protocol)) {
-    const shown = text.replace(/[^/]*@/, "");
-    throw invalid(`${shown} is not the client address of a node, such as 4222, n1, tls://n1 or ws://n1:8222/nats`);
-  }
-  if (!isWebSocket(address)) address.port ||= DEFAULT_PORT;
-  return address;
-}
-
-function credentials({ user, password, token, scope }: DialOptions, addresses: URL[]): nats.NodeConnectionOptions {
-  const address = addresses.find(({ username }) => username);
-  if (address && !user && !token) {
-    const name = unescape(address.username);
-    if (address.password || name.startsWith("scope=")) user = name;
-    else token = name;
-    password ??= unescape(address.password);
+function loginOf({ user, password, token, scope }: DialOptions, addresses: Address[]): Login {
+  const inAddress = addresses.find(({ credentials }) => credentials?.user)?.credentials;
+  if (inAddress && !user && !token) {
+    if (inAddress.password !== undefined || inAddress.user.startsWith("scope=")) user = inAddress.user;
+    else token = inAddress.user;
+    password ??= inAddress.password ?? "";
   }
   if (user && scope) throw invalid("a user's role decides its scope, so leave out the option scope");
   if (user) return { user, pass: password ?? environment("TIDINGS_PASSWORD") ?? "" };
   token ??= environment("TIDINGS_TOKEN");
-  return { ...(token && { token }), ...(scope && { user: `scope=${scope}`, pass: "" }) };
-}
-
-/** Unlike `decodeURIComponent`, this accepts a password with a percent sign that escapes nothing. */
-function unescape(text: string): string {
-  return new URLSearchParams(`text=${text.replace(/[+&]/g, encodeURIComponent)}`).get("text") ?? "";
+  return { ...(token && { auth_token: token }), ...(scope && { user: `scope=${scope}`, pass: "" }) };
 }
 
 function explain(cause: unknown, addresses: URL[]): TidingsError {

@@ -2,6 +2,7 @@
 
 import * as tls from "node:tls";
 import * as nats from "@nats-io/transport-node";
+import { isLoopback } from "./addresses.js";
 import { restartAfterCrashes, startNode, warnOfOtherOwner } from "./background.js";
 import { disconnected } from "./errors.js";
 
@@ -12,7 +13,7 @@ export async function connectByTcp(
 ): Promise<nats.NatsConnection> {
   const settings = { ...options, servers: addresses.map((address) => address.host) };
   if (settings.tls) settings.tls = Object.assign({ checkServerIdentity }, settings.tls);
-  const local = start ? addresses.find(({ hostname }) => isLocal(hostname)) : undefined;
+  const local = start ? addresses.find(({ hostname }) => isLoopback(hostname)) : undefined;
   const client = await nats.connect(settings).catch(async (cause) => {
     if (!isRefused(cause)) throw cause;
     if (!local) {
@@ -29,12 +30,8 @@ export async function connectByTcp(
 
 /** A certificate for `localhost` is also valid for the loopback addresses. */
 function checkServerIdentity(host: string, certificate: tls.PeerCertificate): Error | undefined {
-  if (isLocal(host) && !tls.checkServerIdentity("localhost", certificate)) return undefined;
+  if (isLoopback(host) && !tls.checkServerIdentity("localhost", certificate)) return undefined;
   return tls.checkServerIdentity(host, certificate);
-}
-
-function isLocal(hostname: string): boolean {
-  return /^(localhost|127(\.\d+){3}|\[?::1\]?)$/.test(hostname);
 }
 
 function isRefused(error: unknown): boolean {

@@ -63,7 +63,7 @@ class NatsClient(Client):
         self._link.reconnect()
 
     def set_server_pool(self, servers: list[str]) -> None:
-        self._link.dialer.servers.replace(address.url for server in servers for address in parse_addresses(server))
+        self._link.dialer.servers.replace(address.url for address in parse_addresses(servers))
 
     @property
     def connected_url(self) -> ParseResult | None:
