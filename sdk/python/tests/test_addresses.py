@@ -5,9 +5,9 @@ import traceback
 from urllib.parse import quote
 
 import pytest
-from tidings._link.addresses import parse_addresses
 
 import tidings
+from tidings._link.addresses import parse_addresses
 
 SEPARATORS = [*"/#?@,:%[] ", "://", "\N{FULLWIDTH SOLIDUS}"]
 SECRETS = [
@@ -32,7 +32,7 @@ def test_secret_is_read_whole_or_refused_without_being_shown(form):
                 addresses = parse_addresses(servers)
             except tidings.InvalidError as error:
                 check_that_error_hides_secret(error)
-                assert "percent-encode" in str(error)  # noqa: PT017
+                assert "percent-encode" in str(error)
             else:
                 assert all(address.url.split("/")[2] in ("n1", "n1:4222") for address in addresses)
                 assert any(":".join(address.credentials.values()).endswith(secret) for address in addresses)

@@ -1,7 +1,6 @@
 import asyncio
 import contextlib
 import itertools
-import os
 import random
 import time
 from datetime import UTC, datetime, timedelta
@@ -142,7 +141,9 @@ async def test_reader_that_was_away_for_too_long_is_told(servers, caplog):
 
 
 def test_history_is_declared_read_cleared_and_dropped(tmp_path):
-    settings = identity("admin", publish=ALL, subscribe=ALL, history=True) + identity("guest", publish=ALL, subscribe=ALL)
+    settings = identity("admin", publish=ALL, subscribe=ALL, history=True) + identity(
+        "guest", publish=ALL, subscribe=ALL
+    )
     with cluster(tmp_path, settings=settings) as (node,), tidings.blocking.connect(node.client, token="admin") as agent:
         assert agent.keep_history("team.>", last=5000, time=60) == tidings.HistoryChange(False, [])
         assert agent.history_rules() == [tidings.HistoryRule("team.>", 5000, 60)]

@@ -131,3 +131,20 @@ async def test_node_that_is_too_old_is_refused():
     async with await asyncio.start_server(old_node, "127.0.0.1", 0) as server:
         with pytest.raises(tidings.UnavailableError, match="too old"):
             await tidings.connect(server.sockets[0].getsockname()[1])
+
+
+async def test_reason_of_a_refused_login_is_shown_whole():
+    reason = "the user bob is not admitted: add the line admit = ['bob'], and run 'tidings reload'"
+
+    async def refusing_node(reader, writer):
+        writer.write(b"INFO {}\r\n")
+        await reader.readline()
+        writer.write(f"-ERR 'Authorization Violation: {reason}'\r\n".encode())
+        await reader.read()
+        writer.close()
+
+    async with await asyncio.start_server(refusing_node, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        with pytest.raises(tidings.DeniedError) as refused:
+            await tidings.connect(port)
+    assert str(refused.value) == f"the node at nats://127.0.0.1:{port} refuses this agent: {reason}"

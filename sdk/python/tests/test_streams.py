@@ -2,7 +2,7 @@ import asyncio
 import signal
 
 import pytest
-from nodes import ALL, all_but, PATIENCE, cluster, identity, until
+from nodes import ALL, PATIENCE, all_but, cluster, identity, until
 
 import tidings
 

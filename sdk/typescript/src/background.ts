@@ -8,37 +8,39 @@ import { findProgram } from "./program.js";
 
 const RESTART_PAUSE_MS = 2_000;
 
-/** The addresses for which a restart is under way, or has just been tried. All agents of the process share it. */
-const restarting = new Set<string>();
-let hasWarnedOfOwner = false;
+/** The restarts that are under way, or have just been tried, by their flags. All agents of the process share them. */
+const restarts = new Map<string, Promise<string>>();
 
-export async function startNode(address: string, ...flags: string[]): Promise<void> {
-  const args = ["start", "--client", address.replace("localhost", "127.0.0.1"), ...flags];
+/** Runs `tidings start`, and returns its output when the node accepts clients. */
+export async function startNode(...flags: string[]): Promise<string> {
   try {
-    const { stderr } = await promisify(execFile)(findProgram(), args, { env: process.env });
+    const { stdout, stderr } = await promisify(execFile)(findProgram(), ["start", ...flags], { env: process.env });
     if (stderr.trim()) warn(stderr.trim());
+    return stdout;
   } catch (cause) {
     const reason = (cause as { stderr?: string }).stderr?.trim() || describe(cause);
-    throw new UnavailableError("unavailable", `cannot start a node at ${address}: ${reason}`, { cause });
+    throw new UnavailableError("unavailable", `cannot start a node: ${reason}`, { cause });
   }
 }
 
 /** Runs until the client closes. The program refuses to restart a node that was stopped on purpose. */
-export async function restartAfterCrashes(client: NatsConnection, address: string): Promise<void> {
+export async function restartAfterCrashes(
+  client: NatsConnection,
+  flags: string[],
+  onStarted?: (output: string) => void,
+): Promise<void> {
+  const key = flags.join(" ");
+  let latest: Promise<string> | undefined;
   for await (const { type } of client.status()) {
-    if (type !== "reconnecting" || restarting.has(address)) continue;
-    restarting.add(address);
-    const pause = () => setTimeout(() => restarting.delete(address), RESTART_PAUSE_MS).unref();
-    startNode(address, "--if-crashed").then(pause, pause);
+    if (type !== "reconnecting") continue;
+    if (!restarts.has(key)) {
+      const restart = startNode(...flags, "--if-crashed");
+      restarts.set(key, restart);
+      const pause = () => setTimeout(() => restarts.delete(key), RESTART_PAUSE_MS).unref();
+      restart.then(pause, pause);
+    }
+    if (latest === restarts.get(key)) continue;
+    latest = restarts.get(key);
+    latest?.then(onStarted).catch(() => {});
   }
-}
-
-export function warnOfOtherOwner(client: NatsConnection): void {
-  const { tidings_owner: owner } = client.info as { tidings_owner?: { uid: number; name?: string } };
-  if (!owner || owner.uid === process.geteuid?.() || hasWarnedOfOwner) return;
-  hasWarnedOfOwner = true;
-  warn(
-    `the node at ${client.getServer()} belongs to the user ${owner.name ?? owner.uid}, and all users of this ` +
-      "machine share its messages, jobs and mail; `tidings start --private` gives you a node of your own",
-  );
 }

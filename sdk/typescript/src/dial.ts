@@ -26,7 +26,7 @@ export interface ConnectOptions
   extends GapOptions, Omit<nats.NodeConnectionOptions, "servers" | "port" | "pass" | "timeout" | "token"> {
   /**
    * The nodes to try, such as `4222`, `n1,n2:4223`, `tls://token@n1` or `ws://n1:8222/nats`. The default is the
-   * environment variable `TIDINGS_SERVER`, or else `127.0.0.1:4222`.
+   * environment variable `TIDINGS_SERVER`, or else the node of this user or of the whole machine.
    */
   servers?: string | number | string[] | undefined;
   /** The namespace of topics. On a node with identities, the role decides it instead. */
@@ -35,7 +35,7 @@ export interface ConnectOptions
   token?: string | TokenSupplier | undefined;
   /** The password of `user`. The default is `TIDINGS_PASSWORD`. Without a user, `token` defaults to `TIDINGS_TOKEN`. */
   password?: string | undefined;
-  /** Starts a node if none answers at a local address, and again if it crashes. That node outlives this program. */
+  /** Starts a node if no local one serves this user, and again if it crashes. That node outlives this program. */
   start?: boolean | undefined;
   /** How long `connect` keeps trying while no node answers or `token` throws, by default 0. Give pages `Infinity`. */
   wait?: number | undefined;
@@ -91,7 +91,9 @@ export async function dial(
   isUrgent: () => boolean,
   server?: nats.Server,
 ): Promise<nats.NatsConnection> {
-  const addresses = parseAddresses(options.servers ?? (environment("TIDINGS_SERVER") || DEFAULT_PORT));
+  const named = options.servers ?? (environment("TIDINGS_SERVER") || undefined);
+  const isNamed = named !== undefined;
+  const addresses = parseAddresses(named ?? DEFAULT_PORT);
   const urls = addresses.map(({ url }) => url);
   const login = loginOf(options, addresses);
   const given = Object.fromEntries(
@@ -110,10 +112,14 @@ export async function dial(
   if (!hasOwnPacing) settings.reconnectDelayHandler = () => reconnectPause(isUrgent(), Boolean(settings.tls));
   if (backoff) settings.reconnectToServer ??= backoff.delay;
   const targets = server ? [parseAddresses(server.src)[0].url] : urls;
-  const connecting = urls.some(isWebSocket)
-    ? connectByWebSocket(targets, settings)
-    : connectByTcp(targets, settings, options.start);
-  const client = await connecting.catch((error) => Promise.reject(explain(error, urls)));
+  const client = urls.some(isWebSocket)
+    ? await connectByWebSocket(targets, settings).catch((error) => Promise.reject(explainWebSocket(error, urls)))
+    : await connectByTcp(isNamed || server ? targets : undefined, settings, {
+        isNamed,
+        hasCredentials: Boolean(options.authenticator || login.auth_token || (login.user && !options.scope)),
+        start: options.start ?? false,
+        explain,
+      });
   if (!(client.info && "tidings_history" in client.info)) {
     await client.close();
     const problem = `the server at ${client.getServer()} is not a Tidings node, or is too old for this SDK`;
@@ -205,21 +211,15 @@ function loginOf({ user, password, token, scope }: DialOptions, addresses: Addre
   return { ...(token && { auth_token: token }), ...(scope && { user: `scope=${scope}`, pass: "" }) };
 }
 
-function explain(cause: unknown, addresses: URL[]): TidingsError {
+function explain(cause: unknown, servers: string[]): TidingsError {
   if (cause instanceof TidingsError) return cause;
-  const where = addresses.map((address) => address.host).join(", ");
+  const where = servers.join(", ");
   if (lacksKeySet(cause))
     return new UnavailableError("unavailable", `the node at ${where} answers: ${describe(cause)}`, { cause });
   if (cause instanceof nats.AuthorizationError) {
-    // The node says what is wrong with a signed token.
-    const advice = cause.message.match(/: (.+)/)?.[1] ?? "pass a valid token, or a user and a password";
-    return new DeniedError("denied", `the node at ${where} does not admit this agent; ${advice}`, { cause });
-  }
-  if (addresses.some(isWebSocket) && !(cause instanceof nats.ProtocolError)) {
-    // Browsers hide the cause from scripts.
-    const settings = "that http_hosts lists the host name, and that gateway.origins lists the page's origin";
-    const advice = `check the port, the path /nats, the certificate, ${settings}`;
-    return disconnected(`cannot open a WebSocket to ${where}; ${advice}`, { cause });
+    // A node says why it refuses a signed token or a user of its machine, but not why it refuses other credentials.
+    const reason = cause.message.match(/: (.+)/)?.[1] ?? "pass a valid token, or a user and a password";
+    return new DeniedError("denied", `the node at ${where} refuses this agent: ${reason}`, { cause });
   }
   if (cause instanceof nats.TimeoutError) {
     return disconnected(`no node answers at ${where}; check that this is a client port, not an HTTP port`, { cause });
@@ -227,4 +227,14 @@ function explain(cause: unknown, addresses: URL[]): TidingsError {
   return disconnected(`cannot connect to ${where}: ${cause ? describe(cause) : "the connection was closed"}`, {
     cause,
   });
+}
+
+function explainWebSocket(cause: unknown, addresses: URL[]): TidingsError {
+  const servers = addresses.map(({ host }) => host);
+  if ([TidingsError, nats.AuthorizationError, nats.ProtocolError].some((kind) => cause instanceof kind))
+    return explain(cause, servers);
+  // Browsers hide the cause from scripts.
+  const settings = "that http_hosts lists the host name, and that gateway.origins lists the page's origin";
+  const advice = `check the port, the path /nats, the certificate, ${settings}`;
+  return disconnected(`cannot open a WebSocket to ${servers.join(", ")}; ${advice}`, { cause });
 }

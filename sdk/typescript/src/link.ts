@@ -194,7 +194,7 @@ export class Link {
     }
     const cause = (await this.client.closed()) ?? this.#closeCause;
     if (cause instanceof nats.AuthorizationError || cause instanceof nats.UserAuthenticationExpiredError) {
-      const problem = `the node no longer accepts the agent's credentials (${cause.message})`;
+      const problem = `the node no longer admits the agent (${cause.message})`;
       this.#failure = new DeniedError("denied", problem, { cause });
     } else if (cause instanceof DeniedError) {
       this.#failure = cause;

@@ -30,12 +30,3 @@ test("start: true restarts a node that has crashed, but not one that was stopped
   await eventually(() => readdirSync(home).includes("refused"));
   await assert.rejects(connect(), /no node listens/);
 });
-
-test("an agent warns once if its node belongs to another user", async (t) => {
-  const warnings = t.mock.method(process, "emitWarning", () => {}).mock;
-  await startInBackground(t);
-  t.mock.method(process, "geteuid", () => process.getuid() + 1);
-  await agentFor(t);
-  await agentFor(t);
-  assert.equal(warnings.calls.filter((call) => call.arguments[0].includes("belongs to the user")).length, 1);
-});

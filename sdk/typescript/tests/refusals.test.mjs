@@ -126,7 +126,7 @@ test("the first connection fails with an error that says what to do", async () =
   await assert.rejects(tidings.connect({ servers: node.address }), { code: "denied", message: /token/ });
   await assert.rejects(tidings.connect({ servers: "http://secret@n1" }), {
     code: "invalid",
-    message: /^http:\/\/n1 is not/,
+    message: /^an address with credentials/,
   });
 });
 
@@ -145,6 +145,13 @@ async function fakeNode(t, info, answer) {
 test("a node that is too old is refused", async (t) => {
   const address = await fakeNode(t, { tidings: "0.5.0", tidings_claims: true }, "PONG");
   await assert.rejects(agentFor(t, address), { code: "unavailable", message: /too old/ });
+});
+
+test("the reason of a refused login is shown whole", async (t) => {
+  const reason = "the user bob is not admitted: add the line admit = ['bob'], and run 'tidings reload'";
+  const port = await fakeNode(t, {}, `-ERR 'Authorization Violation: ${reason}'`);
+  const message = `the node at 127.0.0.1:${port} refuses this agent: ${reason}`;
+  await assert.rejects(agentFor(t, port), { code: "denied", message });
 });
 
 test("lost permissions end a subscription, and lost credentials the agent", async (t) => {

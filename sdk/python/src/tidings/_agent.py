@@ -619,10 +619,11 @@ def connect(
 ) -> Opening[Agent]:
     """Connects to a node. Use it with `async with`, or await it and call `close` later.
 
-    servers: addresses as on the command line. The default is TIDINGS_SERVER, or else 127.0.0.1:4222.
+    servers: addresses as on the command line. The default is TIDINGS_SERVER, or else the node of this user or
+        of the whole machine.
     name: the agent's name in lists of members.
     token: a function is called for each connection, and again before a signed token expires.
-    start: starts a node in the background if none answers at a local address, and again if that node crashes.
+    start: starts a node in the background if no local one serves this user, and again if that node crashes.
     timeout: how long a call waits for an answer, or for a reconnect, unless it has a timeout of its own.
     stop_timeout: how long work that is told to stop keeps its claims and serial keys. Choose the longest time that
         it needs to end, because work that hangs blocks its successor for that long.

@@ -31,9 +31,9 @@ def find_program() -> str:
     return found
 
 
-async def start_node(address: str, *flags: str) -> None:
-    """Returns when a node accepts clients at the address. The node outlives this process."""
-    command = [find_program(), "start", "--client", address, *flags]
+async def start_node(*flags: str) -> str:
+    """Runs `tidings start`, and returns its output when the node accepts clients. The node outlives this process."""
+    command = [find_program(), "start", *flags]
     try:
         ended = await asyncio.to_thread(
             subprocess.run, command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace"
@@ -41,6 +41,7 @@ async def start_node(address: str, *flags: str) -> None:
     except OSError as error:
         raise UnavailableError(f"cannot run {command[0]}: {error.strerror}") from error
     if ended.returncode != 0:
-        raise UnavailableError(f"cannot start a node at {address}: {ended.stderr.strip()}")
+        raise UnavailableError(f"cannot start a node: {ended.stderr.strip()}")
     if ended.stderr.strip():
         logger.warning("%s", ended.stderr.strip())
+    return ended.stdout

@@ -28,6 +28,7 @@ from ..errors import (
 )
 from . import websocket
 from .addresses import DEFAULT_PORT, parse_addresses
+from .default_node import DefaultNode, OtherUserError
 from .options import Options
 from .servers import Server, Servers
 from .session import Session
@@ -56,8 +57,8 @@ class Dialer:
         senders: bool,
     ) -> None:
         if servers is None:
-            servers = os.environ.get("TIDINGS_SERVER") or DEFAULT_PORT
-        addresses = parse_addresses(servers)
+            servers = os.environ.get("TIDINGS_SERVER") or None
+        addresses = parse_addresses(DEFAULT_PORT if servers is None else servers)
         self.options = Options.of(options, addresses, scope)
         self.login = (addresses, self.options.login)
         """Is equal for agents that connect to the same nodes in the same way."""
@@ -69,6 +70,12 @@ class Dialer:
         self.stats = dict.fromkeys(["in_msgs", "out_msgs", "in_bytes", "out_bytes", "reconnects", "errors_received"], 0)
         self._local = next((address.local for address in addresses if address.local), None)
         self._start = start
+        self._default = DefaultNode(restarts=start) if servers is None else None
+        self._default_url = addresses[0].url
+        """The address of the default node in `servers`."""
+        if self._default:
+            self._default.locate()
+            self._follow_default()
         self._needs_tls = bool(self.options.tls or self.options.tls_handshake_first)
         self._resume_key = os.urandom(16).hex()
         # Shorter pauses would also use up a limited number of attempts sooner.
@@ -116,18 +123,21 @@ class Dialer:
                 await asyncio.sleep(min(random.uniform(0, pause_max), remaining))
                 pause_max = min(2 * pause_max, KEY_SET_PAUSE_SECONDS_MAX)
                 continue
-            is_absent = isinstance(failure, OSError) and not isinstance(failure, ssl.SSLError)
-            if not (may_start and self._local and is_absent):
+            if not (may_start and self._local and self._needs_own_node(failure)):
                 urls = ", ".join(server.uri.geturl() for server in self.servers)
                 raise _explain(failure, urls, is_local=bool(self._local)) from failure
             may_start = False
-            await start_node(self._local)
+            await self._start_node()
+            self._follow_default()
 
     async def redial(self, last_info: dict[str, Any], on_error: ErrorHandler) -> Session:
         """Opens another session after a loss. Raises a `TidingsError` when it gives up."""
         self.servers.arrange(self.server, shuffles=not self.options.dont_randomize)
         refusals = 0
         while self.servers:
+            if self._default:
+                self._default.locate()
+                self._follow_default()
             server = await self._choose(last_info, on_error)
             try:
                 return await self._open(server)
@@ -138,7 +148,7 @@ class Dialer:
                 on_error(error)
                 refusals += isinstance(error, UnsignedTokenError) or "Authorization Violation" in str(error)
                 if refusals > 2 * len(self.servers):
-                    raise DeniedError(f"the node no longer accepts the agent's credentials: {_cause(error)}") from None
+                    raise DeniedError(f"the node no longer admits the agent: {_cause(error)}") from None
             server.failures += 1
             if 0 < self.options.max_reconnect_attempts < server.failures and server in self.servers:
                 self.servers.remove(server)
@@ -151,9 +161,25 @@ class Dialer:
             await asyncio.sleep(pause)
             pause = min(2 * pause, RESTART_PAUSE_SECONDS_MAX)
             try:
-                await start_node(self._local, "--if-crashed")
+                await self._start_node("--if-crashed")
             except UnavailableError as error:
                 logger.info("%s", error)
+
+    def _needs_own_node(self, failure: Exception) -> bool:
+        if "Authorization Violation" in str(failure):
+            return self._default is not None and not self.options.has_credentials
+        return isinstance(failure, OSError | OtherUserError) and not isinstance(failure, ssl.SSLError)
+
+    async def _start_node(self, *flags: str) -> None:
+        if self._default:
+            await self._default.start(*flags)
+        elif self._local:
+            await start_node("--client", self._local, *flags)
+
+    def _follow_default(self) -> None:
+        if self._default and self._default.url != self._default_url:
+            self._default_url = self._default.url
+            self.servers.replace([self._default_url])
 
     async def _choose(self, last_info: dict[str, Any], on_error: ErrorHandler) -> Server:
         """Returns the next server to try, when its time has come."""
@@ -176,8 +202,11 @@ class Dialer:
     async def _open(self, server: Server) -> Session:
         session = Session(self.stats)
         try:
+            listener = self._default.check_listener(server.uri) if self._default else None
             async with asyncio.timeout(self.options.connect_timeout):
                 await self._connect(session, server)
+            if self._default and session.transport:
+                self._default.check_connection(session.transport, listener)
             async with asyncio.timeout(self.options.connect_timeout):
                 await self._log_in(session)
         except BaseException:
@@ -248,18 +277,21 @@ class _NotANodeError(errors.Error):
 
 
 def _cause(refusal: Exception) -> str:
-    """A node says why it refuses a signed token, but not why it refuses other credentials."""
+    """A node says why it refuses a signed token or a user of its machine, but not why it refuses other credentials."""
     if isinstance(refusal, UnsignedTokenError):
         return str(refusal)
-    return str(refusal).partition("Authorization Violation: ")[2] or "check the token, or the user and password"
+    reason = str(refusal).partition("Authorization Violation: ")[2]
+    return reason or "check the credentials: the token, or the user and password"
 
 
 def _explain(failure: Exception, urls: str, is_local: bool) -> TidingsError:
     text = str(failure).removeprefix("nats: ") or "no greeting arrived in time"
     if isinstance(failure, _NotANodeError):
         return UnavailableError(f"cannot use {urls}: {text}; upgrade it, or connect to another address")
+    if isinstance(failure, OtherUserError):
+        return DisconnectedError(text)
     if "Authorization Violation" in text:
-        return DeniedError(f"the node at {urls} refuses the credentials: {_cause(failure)}")
+        return DeniedError(f"the node at {urls} refuses this agent: {_cause(failure)}")
     if "Invalid Scope" in text:
         return InvalidError(f"the node at {urls} refuses the scope: {text}")
     if "maximum connections" in text:

@@ -1,7 +1,6 @@
 """Keeps an agent connected: when a session is lost, it opens the next one. It also calls the application back."""
 
 import asyncio
-import functools
 import os
 import weakref
 from collections.abc import Coroutine
@@ -91,8 +90,6 @@ class Link:
         session.handler = self
         session.keep_alive(self._options.ping_interval, self._options.max_outstanding_pings)
         self._discover()
-        if (owner := session.info.get("tidings_owner")) and hasattr(os, "geteuid") and owner["uid"] != os.geteuid():
-            _warn_of_owner(self.dialer.server.uri.netloc, owner.get("name") or owner["uid"])
 
     def _discover(self) -> bool:
         """Returns whether the node has announced new nodes."""
@@ -174,16 +171,6 @@ class Link:
 
 def _describe(error: Exception) -> str:
     return str(error).removeprefix("nats: ") or type(error).__name__
-
-
-@functools.lru_cache  # One warning for each node is enough.
-def _warn_of_owner(address: str, owner: str) -> None:
-    logger.warning(
-        "the node at %s belongs to the user %s, and all users of this machine share its messages, jobs and mail; "
-        "`tidings start --private` gives you a node of your own",
-        address,
-        owner,
-    )
 
 
 def _mark_as_inherited() -> None:

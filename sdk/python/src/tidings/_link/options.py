@@ -89,6 +89,12 @@ class Options:
         """Is equal for agents that have the same name and credentials."""
         return [getattr(self, name) for name in ("name", *_CREDENTIALS)]
 
+    @property
+    def has_credentials(self) -> bool:
+        """A scope is sent as a user, but proves nothing."""
+        is_scope = isinstance(self.user, str) and self.user.startswith("scope=")
+        return bool(self.token or self.nkeys_seed or self.nkeys_seed_str or (self.user and not is_scope))
+
     async def connect_fields(self, nonce: str | None) -> dict[str, object]:
         """Returns the content of `CONNECT`. `nonce` is the text that the node offers for a signature."""
         has_user = self.user is not None and self.password is not None

@@ -223,7 +223,7 @@ class Session(asyncio.Protocol):
                 if self.handler:
                     self.handler.on_info()
             case (b"-ERR", _, text):
-                self._on_error(text.decode(errors="replace").strip("'"))
+                self._on_error(text.decode(errors="replace").removeprefix("'").removesuffix("'"))
             case _:
                 raise ValueError(f"it has sent {line[:80]!r}")
 

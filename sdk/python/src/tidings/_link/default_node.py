@@ -1,0 +1,120 @@
+"""Finds the node for a program that names none, and keeps its agents away from the nodes of other users.
+
+Invariant: such an agent sends nothing on a connection within this machine, unless the other end belongs to the agent's
+own user, to root or to the user of the system's service, or the kernel does not show it.
+"""
+
+import contextlib
+import json
+import os
+import sys
+from asyncio import BaseTransport
+from urllib.parse import ParseResult
+
+from nats import errors
+
+from .._program import start_node
+from ..errors import UnavailableError
+from . import sockets
+from .addresses import DEFAULT_PORT, LOOPBACK, is_loopback
+
+FIRST_PERSONAL_PORT = 24222
+PERSONAL_PORTS = 2000
+SERVICE_USER = "tidings"
+
+
+class OtherUserError(errors.Error):
+    def __init__(self, host: str, port: int, uid: int) -> None:
+        super().__init__(host, port, uid)
+        self._host = f"[{host}]" if ":" in host else host
+        self._port = port
+        self._uid = uid
+
+    def __str__(self) -> str:
+        address = f"{self._host}:{self._port}"
+        return (
+            f"the node at {address} belongs to the user {_name_of(self._uid)}: run `tidings start` or pass start=True "
+            f"for a node of your own, or set TIDINGS_SERVER={address.removeprefix(f'{LOOPBACK}:')} to use that node"
+        )
+
+
+class DefaultNode:
+    def __init__(self, restarts: bool) -> None:
+        self._host = LOOPBACK
+        self._port = DEFAULT_PORT
+        self._restarts = restarts
+        self._awaits_own_node = False
+        """An agent that restarts its user's node waits for it, even if root has taken its port meanwhile."""
+
+    @property
+    def url(self) -> str:
+        return f"nats://{self._host}:{self._port}"
+
+    def locate(self) -> None:
+        """Follows the user's own node, whose port can change with a restart. Without one, the address stays."""
+        try:
+            listeners = sockets.listeners()
+        except OSError:  # The checks of the next connection report this.
+            return
+        if not listeners:
+            return
+        for port in (FIRST_PERSONAL_PORT + os.geteuid() % PERSONAL_PORTS, self._port, DEFAULT_PORT):
+            if port in listeners and listeners[port].uid == os.geteuid():
+                self._host = LOOPBACK
+                self._port = port
+                return
+
+    async def start(self, *flags: str) -> None:
+        """Lets the program choose the address of the user's node."""
+        output = await start_node("--json", *flags)
+        try:
+            host, _, port = json.loads(output)["client"].rpartition(":")
+            self._port = int(port)
+        except (ValueError, LookupError, TypeError, AttributeError):
+            raise UnavailableError("`tidings start` has not named the client address of a node") from None
+        self._host = LOOPBACK if host in ("0.0.0.0", "[::]") else host
+
+    def check_listener(self, uri: ParseResult) -> sockets.Socket | None:
+        """Call this before connecting, and pass the result to `check_connection`."""
+        port = uri.port or DEFAULT_PORT
+        listener = sockets.listeners().get(port) if uri.hostname == LOOPBACK else None
+        if listener and port == self._port:
+            if listener.uid == os.geteuid():
+                self._awaits_own_node = self._restarts
+            elif self._awaits_own_node:
+                raise OtherUserError(LOOPBACK, port, listener.uid)
+        if listener and not _is_trusted(listener.uid):
+            raise OtherUserError(LOOPBACK, port, listener.uid)
+        return listener
+
+    def check_connection(self, transport: BaseTransport, earlier_listener: sockets.Socket | None) -> None:
+        """Call this after the greeting, because a connection has no owner until a process has accepted it."""
+        own_host, own_port = transport.get_extra_info("sockname")[:2]
+        if not (peer := transport.get_extra_info("peername")):
+            raise errors.UnexpectedEOF
+        host, port = peer[:2]
+        if host != own_host and not is_loopback(host):
+            return
+        listener = sockets.listeners().get(port) if host == LOOPBACK else None
+        # A socket that has had the port all along has accepted the connection.
+        if listener and listener == earlier_listener:
+            return
+        ends = sockets.connected(port, own_port) or ([listener] if listener else [])
+        if ends and not any(end.inode for end in ends):
+            raise errors.UnexpectedEOF
+        for end in ends:
+            if end.inode and not _is_trusted(end.uid):
+                raise OtherUserError(host, port, end.uid)
+
+
+def _is_trusted(uid: int) -> bool:
+    return uid in (0, os.geteuid()) or _name_of(uid) == SERVICE_USER
+
+
+def _name_of(uid: int) -> str:
+    if sys.platform != "win32":
+        import pwd
+
+        with contextlib.suppress(KeyError):
+            return pwd.getpwuid(uid).pw_name
+    return str(uid)
