@@ -121,7 +121,7 @@ def test_node_of_another_user_gets_no_token(machine, host):
 def test_node_of_another_user_gets_no_token_after_it_has_stopped_listening(machine):
     # The agent cannot see this listener in advance, as if it had appeared just after the agent has looked.
     listener = machine.listen("bob", hides=True)
-    blind = "tidings._link.sockets.listeners = dict\noptions = {'token': 'secret'}"
+    blind = "tidings._link.sockets.listeners = lambda **_: {}\noptions = {'token': 'secret'}"
     assert machine.python("ann", blind + CONNECT).stdout.read().startswith("DisconnectedError")
     assert not has_got_a_login(listener)
 

@@ -32,6 +32,8 @@ export class DefaultNode {
   #host = LOOPBACK;
   #port = DEFAULT_PORT;
   readonly #restarts: boolean;
+  /** The listeners that `locate` has seen last. */
+  #listeners = new Map<number, sockets.Socket>();
   /** An agent that restarts its user's node waits for it, even if root has taken its port meanwhile. */
   #awaitsOwnNode = false;
 
@@ -45,9 +47,9 @@ export class DefaultNode {
 
   /** Follows the user's own node, whose port can change with a restart. Without one, the address stays. */
   locate(): void {
-    const listeners = sockets.listeners();
+    this.#listeners = sockets.listeners();
     const ports = [FIRST_PERSONAL_PORT + (ownUid() % PERSONAL_PORTS), this.#port, DEFAULT_PORT];
-    const ownPort = ports.find((port) => listeners.get(port)?.uid === ownUid());
+    const ownPort = ports.find((port) => this.#listeners.get(port)?.uid === ownUid());
     if (!ownPort) return;
     this.#host = LOOPBACK;
     this.#port = ownPort;
@@ -59,16 +61,13 @@ export class DefaultNode {
     if (!host) throw new UnavailableError("unavailable", "`tidings start` has not named the client address of a node");
     this.#host = ["0.0.0.0", "[::]"].includes(host) ? LOOPBACK : host;
     this.#port = Number(port);
+    this.#listeners.clear();
   };
 
   /** Call this before connecting, and pass the result to `checkConnection`. */
   checkListener({ hostname, port }: Server): sockets.Socket | undefined {
-    const listener = hostname === LOOPBACK ? sockets.listeners().get(port) : undefined;
-    if (listener && port === this.#port) {
-      if (listener.uid === ownUid()) this.#awaitsOwnNode = this.#restarts;
-      else if (this.#awaitsOwnNode) throw new OtherUserError(LOOPBACK, port, listener.uid);
-    }
-    if (listener && !isTrusted(listener.uid)) throw new OtherUserError(LOOPBACK, port, listener.uid);
+    const listener = hostname === LOOPBACK ? this.#listeners.get(port) : undefined;
+    if (listener) this.#checkOwner(LOOPBACK, port, listener.uid);
     return listener;
   }
 
@@ -77,23 +76,25 @@ export class DefaultNode {
     const { remoteAddress: host, remotePort: port, localAddress, localPort } = connection;
     if (!host || !port || !localPort) throw disconnected("the node has closed the connection");
     if (host !== localAddress && !isLoopback(host)) return;
-    const listener = host === LOOPBACK ? sockets.listeners().get(port) : undefined;
+    const listener = host === LOOPBACK ? sockets.listeners(port).get(port) : undefined;
     // A socket that has had the port all along has accepted the connection.
     if (listener && listener.inode === earlierListener?.inode) return;
     const ends = sockets.connected(port, localPort);
     if (ends.length === 0 && listener) ends.push(listener);
     if (ends.length > 0 && !ends.some(({ inode }) => inode)) throw disconnected("the node has closed the connection");
-    const foreign = ends.find(({ inode, uid }) => inode && !isTrusted(uid));
-    if (foreign) throw new OtherUserError(host, port, foreign.uid);
+    for (const { inode, uid } of ends) if (inode) this.#checkOwner(host, port, uid);
+  }
+
+  #checkOwner(host: string, port: number, uid: number): void {
+    const isDefault = port === this.#port;
+    if (uid === ownUid()) this.#awaitsOwnNode ||= isDefault && this.#restarts;
+    else if ((isDefault && this.#awaitsOwnNode) || !(uid === 0 || nameOf(uid) === SERVICE_USER))
+      throw new OtherUserError(host, port, uid);
   }
 }
 
 function ownUid(): number {
   return process.geteuid?.() ?? 0;
-}
-
-function isTrusted(uid: number): boolean {
-  return uid === 0 || uid === ownUid() || nameOf(uid) === SERVICE_USER;
 }
 
 /** Node.js cannot look up other users, but packages put the users of their services into this file. */

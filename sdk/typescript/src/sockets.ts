@@ -1,7 +1,8 @@
 /**
  * Asks Linux which users own the TCP sockets of this machine. Other systems show no sockets.
  *
- * The kernel lists listeners first, so finding one is cheap even among many connections. Finding a connection is not.
+ * The kernel lists listeners first, so finding one takes a few milliseconds however many connections there are.
+ * Finding a connection takes a pass over all of them.
  */
 
 import { closeSync, openSync, readSync } from "node:fs";
@@ -21,8 +22,8 @@ const REACHED_AT_LOOPBACK = new Set(
   ["7F000001", "00000000"].flatMap((ipv4) => [ipv4, `FFFF${ipv4}`.padStart(32, "0"), "0".repeat(32)]).map(asListed),
 );
 
-/** Returns the sockets that accept connections to 127.0.0.1, by their ports. */
-export function listeners(): Map<number, Socket> {
+/** Returns the sockets that accept connections to 127.0.0.1, by their ports. It stops early at `untilPort`. */
+export function listeners(untilPort?: number): Map<number, Socket> {
   const found = new Map<number, Socket>();
   for (const table of TABLES) {
     for (const line of lines(table)) {
@@ -31,6 +32,7 @@ export function listeners(): Map<number, Socket> {
       const [host, digits] = row[1].split(":");
       const port = parseInt(digits, 16);
       if (REACHED_AT_LOOPBACK.has(host) && !found.has(port)) found.set(port, socketOf(row));
+      if (port === untilPort && found.has(port)) return found;
     }
   }
   return found;

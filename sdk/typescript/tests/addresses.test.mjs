@@ -52,7 +52,7 @@ test("a percent-encoded password may have any character", () => {
 });
 
 test("an error about another part of an address shows no secret", () => {
-  const texts = ["nats://ann:hush", "ann:hush/hush", "http://hush@n1", "hush@n1:x", "ws://n 1?t=hush", "ws://n1?t=@hush"];
+  const texts = ["nats://ann:hush", "ann:hush/hush", "http://hush@n1", "hush@n1:x", "ws://n 1?hush", "ws://n1?@hush"];
   for (const error of texts.map(outcomeOf)) assert.ok(error.code === "invalid" && !showsSecret(error), inspect(error));
 });
 

@@ -43,6 +43,8 @@ class DefaultNode:
         self._host = LOOPBACK
         self._port = DEFAULT_PORT
         self._restarts = restarts
+        self._listeners: dict[int, sockets.Socket] = {}
+        """The listeners that `locate` has seen last."""
         self._awaits_own_node = False
         """An agent that restarts its user's node waits for it, even if root has taken its port meanwhile."""
 
@@ -53,7 +55,7 @@ class DefaultNode:
     def locate(self) -> None:
         """Follows the user's own node, whose port can change with a restart. Without one, the address stays."""
         try:
-            listeners = sockets.listeners()
+            self._listeners = listeners = sockets.listeners()
         except OSError:  # The checks of the next connection report this.
             return
         if not listeners:
@@ -67,6 +69,7 @@ class DefaultNode:
     async def start(self, *flags: str) -> None:
         """Lets the program choose the address of the user's node."""
         output = await start_node("--json", *flags)
+        self._listeners = {}
         try:
             host, _, port = json.loads(output)["client"].rpartition(":")
             self._port = int(port)
@@ -77,14 +80,9 @@ class DefaultNode:
     def check_listener(self, uri: ParseResult) -> sockets.Socket | None:
         """Call this before connecting, and pass the result to `check_connection`."""
         port = uri.port or DEFAULT_PORT
-        listener = sockets.listeners().get(port) if uri.hostname == LOOPBACK else None
-        if listener and port == self._port:
-            if listener.uid == os.geteuid():
-                self._awaits_own_node = self._restarts
-            elif self._awaits_own_node:
-                raise OtherUserError(LOOPBACK, port, listener.uid)
-        if listener and not _is_trusted(listener.uid):
-            raise OtherUserError(LOOPBACK, port, listener.uid)
+        listener = self._listeners.get(port) if uri.hostname == LOOPBACK else None
+        if listener:
+            self._check_owner(LOOPBACK, port, listener.uid)
         return listener
 
     def check_connection(self, transport: BaseTransport, earlier_listener: sockets.Socket | None) -> None:
@@ -95,7 +93,7 @@ class DefaultNode:
         host, port = peer[:2]
         if host != own_host and not is_loopback(host):
             return
-        listener = sockets.listeners().get(port) if host == LOOPBACK else None
+        listener = sockets.listeners(until_port=port).get(port) if host == LOOPBACK else None
         # A socket that has had the port all along has accepted the connection.
         if listener and listener == earlier_listener:
             return
@@ -103,12 +101,15 @@ class DefaultNode:
         if ends and not any(end.inode for end in ends):
             raise errors.UnexpectedEOF
         for end in ends:
-            if end.inode and not _is_trusted(end.uid):
-                raise OtherUserError(host, port, end.uid)
+            if end.inode:
+                self._check_owner(host, port, end.uid)
 
-
-def _is_trusted(uid: int) -> bool:
-    return uid in (0, os.geteuid()) or _name_of(uid) == SERVICE_USER
+    def _check_owner(self, host: str, port: int, uid: int) -> None:
+        is_default = port == self._port
+        if uid == os.geteuid():
+            self._awaits_own_node |= is_default and self._restarts
+        elif (is_default and self._awaits_own_node) or not (uid == 0 or _name_of(uid) == SERVICE_USER):
+            raise OtherUserError(host, port, uid)
 
 
 def _name_of(uid: int) -> str:

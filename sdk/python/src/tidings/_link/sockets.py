@@ -1,6 +1,7 @@
 """Asks Linux which users own the TCP sockets of this machine. Other systems show no sockets.
 
-The kernel lists listeners first, so finding one is cheap even among many connections. Finding a connection is not.
+The kernel lists listeners first, so finding one takes a few milliseconds however many connections there are.
+Finding a connection takes a pass over all of them.
 """
 
 import contextlib
@@ -20,14 +21,16 @@ class Socket(NamedTuple):
     """It is 0 if no process has the socket, as in TIME_WAIT. The uid then means nothing."""
 
 
-def listeners() -> dict[int, Socket]:
-    """Returns the sockets that accept connections to 127.0.0.1, by their ports."""
+def listeners(until_port: int | None = None) -> dict[int, Socket]:
+    """Returns the sockets that accept connections to 127.0.0.1, by their ports. It stops early at `until_port`."""
     found: dict[int, Socket] = {}
     for table in _TABLES:
         for row in itertools.takewhile(lambda row: row[3] == _LISTEN, map(str.split, _lines(table))):
             host, _, port = row[1].partition(":")
             if host in _REACHED_AT_LOOPBACK:
                 found.setdefault(int(port, 16), _socket_of(row))
+            if until_port in found:
+                return found
     return found
 
 
