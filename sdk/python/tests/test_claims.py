@@ -186,7 +186,7 @@ async def test_refused_claim_raises_its_cause(tmp_path):
                 with pytest.raises(kind):
                     await call
             claim = await agent.claim("desk", ttl=LONG)
-            node.reload(identity("ann", publish=ALL))
+            node.reload(identity("ann", publish=ALL, subscribe=[]))
             assert (await claim.lost()).code == "denied"
 
 

@@ -216,7 +216,7 @@ async def test_refused_claim_is_lost_with_the_code_of_the_node(tmp_path):
         async with tidings.connect(node.client, token="ann") as agent:
             claim = await agent.claim("desk", ttl=LONG)
             async with outage(node, agent):
-                node.config.write_text(identity("ann", publish=ALL))
+                node.config.write_text(identity("ann", publish=ALL, subscribe=[]))
             assert (await claim.lost()).code == "denied"
 
 
