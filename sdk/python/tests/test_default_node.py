@@ -24,8 +24,8 @@ while True:
     if hides:
         listener.close()
     client.sendall(b"INFO {}\\r\\n")
-    if client.recv(4096):
-        print("login")
+    if login := client.recv(4096):
+        print("login", login)
         client.sendall(b"-ERR 'Authorization Violation: the listener has got a login'\\r\\n")
     if hides:
         break
@@ -63,8 +63,8 @@ class Machine:
     def python(self, user, code):
         return self._processes.enter_context(python(code, *self.launcher(user)))
 
-    def tidings(self, user, *arguments):
-        subprocess.run([*self.launcher(user), PROGRAM, *arguments], check=True, timeout=PATIENCE)
+    def start_node(self, user, *variables):
+        subprocess.run([*self.launcher(user), *variables, PROGRAM, "start"], check=True, timeout=PATIENCE)
 
     def listen(self, user, host="127.0.0.1", port=4222, hides=False):
         """Starts a server that reports logins. With `hides`, it stops listening before it greets its first client."""
@@ -75,8 +75,11 @@ class Machine:
     def connect(self, user, **options):
         return self.python(user, f"options = {options}{CONNECT}").communicate(timeout=2 * PATIENCE)[0].strip()
 
-    def pid_of_node(self, user):
-        return int(next((self._directory / user).rglob("pid")).read_text())
+    def crash_node(self, user):
+        node = os.pidfd_open(int(next((self._directory / user).rglob("pid")).read_text()))
+        signal.pidfd_send_signal(node, signal.SIGKILL)
+        assert select.select([node], [], [], PATIENCE)[0]
+        os.close(node)
 
 
 @pytest.fixture
@@ -133,7 +136,7 @@ def test_agent_logs_in_at_a_trusted_or_named_node(machine, user, options):
 
 
 def test_personal_port_is_used_only_if_the_user_listens_there(machine):
-    machine.tidings("ann", "start")
+    machine.start_node("ann")
     listener = machine.listen("root", port=ANNS_PORT)
     assert machine.connect("ann") == "port 4222, jobs: 1"
     assert not has_got_a_login(listener)
@@ -150,7 +153,7 @@ def test_two_users_each_get_a_node_of_their_own(machine):
 
 
 def test_user_whom_the_machines_node_refuses_learns_why_or_starts_a_node(machine):
-    machine.tidings("root", "start")
+    machine.start_node("root")
     refusal = machine.connect("ann")
     assert refusal.startswith("DeniedError")
     assert "admit" in refusal.partition("agent: ")[2]
@@ -160,7 +163,7 @@ def test_user_whom_the_machines_node_refuses_learns_why_or_starts_a_node(machine
 
 @pytest.mark.parametrize(("taker", "start"), [("bob", True), ("root", True), ("bob", False)])
 def test_agent_finds_its_node_again_after_another_user_has_taken_the_port(machine, taker, start):
-    machine.tidings("ann", "start")
+    machine.start_node("ann")
     code = f"""
         import signal
         async def main():
@@ -174,13 +177,31 @@ def test_agent_finds_its_node_again_after_another_user_has_taken_the_port(machin
     """
     agent = machine.python("ann", code)
     assert os.waitid(os.P_PID, agent.pid, os.WSTOPPED | os.WEXITED).si_code == os.CLD_STOPPED
-    node = os.pidfd_open(machine.pid_of_node("ann"))
-    signal.pidfd_send_signal(node, signal.SIGKILL)
-    assert select.select([node], [], [], PATIENCE)[0]
-    os.close(node)
+    machine.crash_node("ann")
     listener = machine.listen(taker)
     agent.send_signal(signal.SIGCONT)
     if not start:
-        machine.tidings("ann", "start")
+        machine.start_node("ann")
     assert agent.communicate(timeout=2 * PATIENCE)[0] == f"{ANNS_PORT} waiting\n"
-    assert not has_got_a_login(listener)
+    listener.kill()
+    # `tidings start` may ask root's node whether it serves this user.
+    assert ("python" if taker == "root" else "login") not in listener.stdout.read()
+
+
+def test_agent_reconnects_after_a_crash_if_a_node_of_root_that_admits_it_has_taken_the_port(machine):
+    machine.start_node("ann")
+    code = """
+        import signal
+        async def main():
+            async with tidings.connect(start=True) as agent:
+                os.kill(os.getpid(), signal.SIGSTOP)
+                await agent.jobs()
+                print("connected")
+        asyncio.run(main())
+    """
+    agent = machine.python("ann", code)
+    assert os.waitid(os.P_PID, agent.pid, os.WSTOPPED | os.WEXITED).si_code == os.CLD_STOPPED
+    machine.crash_node("ann")
+    machine.start_node("root", "TIDINGS_ADMIT=user:ann")
+    agent.send_signal(signal.SIGCONT)
+    assert agent.communicate(timeout=2 * PATIENCE)[0] == "connected\n"

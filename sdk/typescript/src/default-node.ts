@@ -34,7 +34,7 @@ export class DefaultNode {
   readonly #restarts: boolean;
   /** The listeners that `locate` has seen last. */
   #listeners = new Map<number, sockets.Socket>();
-  /** An agent that restarts its user's node waits for it, even if root has taken its port meanwhile. */
+  /** An agent that restarts its user's node waits for the outcome, even if root has taken the port meanwhile. */
   #awaitsOwnNode = false;
 
   constructor(restarts: boolean) {
@@ -62,6 +62,7 @@ export class DefaultNode {
     this.#host = ["0.0.0.0", "[::]"].includes(host) ? LOOPBACK : host;
     this.#port = Number(port);
     this.#listeners.clear();
+    this.#awaitsOwnNode = false;
   };
 
   /** Call this before connecting, and pass the result to `checkConnection`. */

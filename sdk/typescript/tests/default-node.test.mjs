@@ -24,6 +24,8 @@ const connecting = (options) => `
     console.log(error.name, error.message);
   }`;
 
+const isStopped = ({ pid }) => /\) T /.test(readFileSync(`/proc/${pid}/stat`, "utf8"));
+
 class Machine {
   #directory = newDirectory();
   #holder;
@@ -57,8 +59,8 @@ class Machine {
     return start("nsenter", [...this.#launcher(user), ...EVALUATE, source]);
   }
 
-  startNode(user) {
-    return run("nsenter", [...this.#launcher(user), PROGRAM, "start"], PATIENCE);
+  startNode(user, ...variables) {
+    return run("nsenter", [...this.#launcher(user), ...variables, PROGRAM, "start"], PATIENCE);
   }
 
   async killNode(user) {
@@ -83,8 +85,8 @@ class Machine {
       const server = createServer((socket) => {
         if (${hides}) server.close();
         socket.on("error", () => {}).write('INFO {"version":"2.10.0"}\\r\\n');
-        socket.once("data", () => {
-          console.log("login");
+        socket.once("data", (login) => {
+          console.log("login " + login);
           socket.end("-ERR 'Authorization Violation: the listener has got a login'\\r\\n");
         });
       }).listen(${port}, "${host}", () => console.log("listening"));`;
@@ -93,10 +95,10 @@ class Machine {
     let output = "";
     listener.stdout.on("data", (data) => (output += data));
     await eventually(() => output);
-    return async () => {
+    return async (mark = "login") => {
       listener.kill();
       await within(closed);
-      return output.includes("login");
+      return output.includes(mark);
     };
   }
 
@@ -188,12 +190,31 @@ for (const [taker, restarts] of [
       console.log(agent.nats.getServer(), state);`;
     const agent = machine.program("ann", source);
     const output = text(agent.stdout);
-    await eventually(() => /\) T /.test(readFileSync(`/proc/${agent.pid}/stat`, "utf8")));
+    await eventually(() => isStopped(agent));
     await machine.killNode("ann");
     const hasGotLogin = await machine.listen(taker);
     agent.kill("SIGCONT");
     if (!restarts) await machine.startNode("ann");
     assert.equal(await within(output), `127.0.0.1:${ANNS_PORT} waiting\n`);
-    assert.equal(await hasGotLogin(), false);
+    // `tidings start` may ask root's node whether it serves this user.
+    assert.equal(await hasGotLogin(taker === "root" ? "nats.js" : "login"), false);
   });
 }
+
+test("an agent reconnects after a crash if a node of root that admits it has taken the port", WITH_USERS, async (t) => {
+  const machine = await Machine.start(t);
+  await machine.startNode("ann");
+  const source = `
+    import { connect } from "tidings";
+    await using agent = await connect({ start: true });
+    process.kill(process.pid, "SIGSTOP");
+    await agent.jobs();
+    console.log("connected");`;
+  const agent = machine.program("ann", source);
+  const output = text(agent.stdout);
+  await eventually(() => isStopped(agent));
+  await machine.killNode("ann");
+  await machine.startNode("root", "TIDINGS_ADMIT=user:ann");
+  agent.kill("SIGCONT");
+  assert.equal(await within(output), "connected\n");
+});

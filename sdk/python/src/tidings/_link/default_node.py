@@ -46,7 +46,7 @@ class DefaultNode:
         self._listeners: dict[int, sockets.Socket] = {}
         """The listeners that `locate` has seen last."""
         self._awaits_own_node = False
-        """An agent that restarts its user's node waits for it, even if root has taken its port meanwhile."""
+        """An agent that restarts its user's node waits for the outcome, even if root has taken the port meanwhile."""
 
     @property
     def url(self) -> str:
@@ -70,6 +70,7 @@ class DefaultNode:
         """Lets the program choose the address of the user's node."""
         output = await start_node("--json", *flags)
         self._listeners = {}
+        self._awaits_own_node = False
         try:
             host, _, port = json.loads(output)["client"].rpartition(":")
             self._port = int(port)
