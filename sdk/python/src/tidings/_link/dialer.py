@@ -135,10 +135,12 @@ class Dialer:
         self.servers.arrange(self.server, shuffles=not self.options.dont_randomize)
         refusals = 0
         while self.servers:
+            server = await self._choose(last_info, on_error)
             if self._default:
                 self._default.locate()
                 self._follow_default()
-            server = await self._choose(last_info, on_error)
+                if server not in self.servers:
+                    continue
             try:
                 return await self._open(server)
             except UserChangedError as error:
