@@ -175,7 +175,7 @@ async def test_drain_starts_the_successor_only_when_a_holder_that_cannot_move_ha
 
 
 async def test_refused_claim_raises_its_cause(tmp_path):
-    with cluster(tmp_path, settings=identity("ann", publish=ALL, subscribe=["desk"])) as (node,):
+    with cluster(tmp_path, settings=identity("ann", publish=ALL, subscribe=["desk"], work=["desk"])) as (node,):
         async with tidings.connect(node.client, token="ann") as agent:
             for kind, call in [
                 (tidings.DeniedError, agent.claim("secret")),

@@ -7,7 +7,7 @@ import tidings
 
 SETTINGS = (
     identity("admin", publish=ALL, subscribe=ALL, work=ALL, describe=True)
-    + identity("narrow", publish=["kb.>"], subscribe=["kb.>"], allow_responses={"max": 1})
+    + identity("narrow", publish=["kb.>"], subscribe=["kb.>"], work=["kb.>"], allow_responses={"max": 1})
     + identity("small", publish=ALL, subscribe=ALL, payload_bytes_max=1000, subscriptions_max=2)
     + identity("slow", publish=ALL, subscribe=ALL, publish_rate="1/h")
     + identity("guest", publish=all_but("secret"), subscribe=all_but("secret"), work=all_but("secret"))

@@ -140,7 +140,7 @@ async def test_holder_leaves_a_draining_node_with_its_claim(tmp_path):
 
 async def test_forced_reconnect_keeps_the_work_of_an_agent_with_few_rights(tmp_path):
     work = Work()
-    settings = identity("boss", publish=ALL, subscribe=ALL) + identity("ann", subscribe=["desk"], work=["work"])
+    settings = identity("boss", publish=ALL, subscribe=ALL) + identity("ann", subscribe=["desk"], work=["desk", "work"])
     with cluster(tmp_path, settings=settings) as (node,):
         async with tidings.connect(node.client, token="ann") as ann, tidings.connect(node.client, token="boss") as boss:
             claim = await ann.claim("desk", ttl=LONG)

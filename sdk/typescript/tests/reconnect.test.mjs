@@ -142,7 +142,7 @@ test("an agent says when it has lost its node, and its calls keep their own time
 });
 
 test("an agent needs no pongs as long as its node repeats its INFO, as under backpressure", async (t) => {
-  const info = `INFO ${JSON.stringify({ version: "2.11.0", max_payload: 1_000, tidings_claims: true })}\r\n`;
+  const info = `INFO ${JSON.stringify({ version: "2.11.0", max_payload: 1_000, tidings_history: true })}\r\n`;
   const unsent = Array(6).fill(info);
   let answer = () => "PONG\r\n";
   let isClosed = false;
