@@ -364,8 +364,10 @@ fn error(text: &str, rules: &AddressRules, problem: AddressProblem) -> AddressEr
 /// Leaves out what may be a password. In `nats://user:password`, that is the part after
 /// the colon, unless it is a port.
 fn without_secrets(text: &str) -> String {
-    let start = text.find("://").map_or(0, |at| at + "://".len());
-    let (scheme, rest) = text.split_at(start);
+    // A password may contain `://`, too.
+    let is_scheme = |at: &usize| !text[..*at].contains(':');
+    let start = text.find("://").filter(is_scheme);
+    let (scheme, rest) = text.split_at(start.map_or(0, |at| at + "://".len()));
     let (hidden, rest) = match rest.rsplit_once('@') {
         Some((_, rest)) => ("…@", rest),
         None => ("", rest),
@@ -515,6 +517,11 @@ mod tests {
         assert!(read(" , ").is_err());
         let https = Address::parse_list("https://n1,n2", &HTTP).unwrap();
         assert_eq!(https[1].to_string(), "https://n2:443");
+    }
+
+    #[test]
+    fn password_with_the_mark_of_a_scheme_is_not_shown() {
+        assert_eq!(without_secrets("user:pa://ss@n1"), "…@n1");
     }
 
     #[test]

@@ -140,12 +140,13 @@ impl LocalNode {
     }
 
     /// Moves to the personal port if the usual one belongs to a node of root or of the service that does not admit this user.
+    /// A node that has crashed moves in any case, because its agents and its stored jobs wait for it.
     pub(super) async fn avoid_closed_node(&mut self) {
         let is_of_another = |user: UnixUser| user != UnixUser::current();
         if !self.is_named
             && self.client == USUAL
             && UnixUser::listening(USUAL).is_ok_and(|user| user.is_some_and(is_of_another))
-            && refuses_this_user(USUAL, OWN_GREETING_MAX).await
+            && (self.background.has_crashed() || refuses_this_user(USUAL, OWN_GREETING_MAX).await)
         {
             self.client = default_node::personal();
         }

@@ -187,6 +187,18 @@ fn each_user_gets_a_node_of_its_own_and_finds_its_jobs_again() {
 }
 
 #[test]
+fn crashed_node_returns_although_a_node_of_root_has_taken_its_port() {
+    let machine = Machine::new();
+    let pid = &machine.start(ADA)["pid"];
+    machine.run(ADA, &format!("$T job submit of.ada 1 && kill -9 {pid}"));
+    let state = || text(&machine.shell(ADA, "$T status").output().unwrap().stdout);
+    until("the node has ended", || state().contains("crashed"));
+    let _node = machine.node(ROOT, "admit = ['everybody']");
+    let jobs = machine.run(ADA, "$T start --if-crashed && $T job list");
+    assert!(jobs.contains("of.ada"), "{jobs}");
+}
+
+#[test]
 fn commands_hand_nothing_to_the_node_of_another_user_unless_told_to() {
     let machine = Machine::new();
     machine.start(ADA);

@@ -44,7 +44,7 @@ pub fn token(input: &[u8]) {
     };
     let name = claims.user.encoded_name();
     assert!(!name.contains(['.', ':', '*', '>']));
-    assert_eq!(rights.work, None);
+    assert_eq!(rights.work.and_then(|work| work.allow), Some(Vec::new()));
     let publish = rights
         .permissions
         .publish
