@@ -129,6 +129,7 @@ impl Clients {
     ) -> Info<'_> {
         let mut info = Info::new(&self.inner.node, local, peer, client_id);
         info.auth_required = self.config().identities.requires_credentials();
+        info.tidings_admit = self.config().identities.is_open();
         info.tidings_http = self.inner.http.get().copied();
         info
     }

@@ -62,6 +62,7 @@ pub(super) struct Info {
     /// The largest payload that the node accepts.
     max_payload: usize,
     auth_required: bool,
+    tidings_admit: bool,
     tidings_senders: bool,
     tidings_sub_metadata: bool,
     tidings_claims: bool,
@@ -259,6 +260,11 @@ impl Client {
     /// Whether the node requires credentials.
     pub(crate) fn has_identities(&self) -> bool {
         self.info.auth_required
+    }
+
+    /// Whether anybody who reaches the node may connect, as with an anonymous identity.
+    pub(crate) fn admits_anybody(&self) -> bool {
+        !self.info.auth_required && !self.info.tidings_admit
     }
 
     /// Fails unless the server is a node of release 0.5 or later, which says that it serves claims.

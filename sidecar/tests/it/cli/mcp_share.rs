@@ -232,6 +232,18 @@ fn by(name: &str, mut command: Command) -> Command {
 }
 
 #[test]
+fn server_is_not_shared_with_anonymous_callers_by_default() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = path(&directory, "tidings.toml");
+    let guest = "identities = [{ name = 'a', role = 'a', anonymous = true }]\nroles.a.work = '>'";
+    fs::write(&file, guest).unwrap();
+    let node = Node::start(&["--config", &file]);
+    let refused = Running::start(with_puppet(mcp(&node, "share"), &[]));
+    refused.says("pass --allow-unverified");
+    share(mcp(&node, "share"), &["--allow-unverified"]);
+}
+
+#[test]
 fn identity_with_all_sessions_gives_up_an_idle_one_for_another_identity() {
     let node = node_with_roles();
     let sharer = share(by("gpu", mcp(&node, "share")), &["--sessions-max=3"]);

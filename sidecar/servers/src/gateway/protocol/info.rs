@@ -48,6 +48,9 @@ pub(crate) struct Info<'a> {
     /// The address of the HTTP listener, so that one address selects a node for all commands.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tidings_http: Option<SocketAddr>,
+    /// The node has no identities, so it admits only its owner and the clients that its settings name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) tidings_admit: bool,
     proto: u8,
     /// The Go version of the NATS server. Some clients require this field.
     go: &'a str,
@@ -132,6 +135,7 @@ impl<'a> Info<'a> {
             tidings_resume: true,
             tidings_history: true,
             tidings_http: None,
+            tidings_admit: false,
             proto: 1,
             go: "none",
             host: local.ip().to_string(),

@@ -38,7 +38,7 @@ pub(crate) struct UseArgs {
 pub(crate) async fn use_server(args: UseArgs) -> anyhow::Result<()> {
     let mut signals = StopSignals::listen()?;
     let name = args.name.to_string();
-    let endpoint = Endpoint::new(args.client, name.clone(), None);
+    let endpoint = Endpoint::new(args.client, name.clone(), None, false);
     let mut caller = Caller::new(endpoint, name, args.allow_unverified, Instant::now());
     let mut host = Pipe::new(stdin(), stdout());
     let result = tokio::select! {

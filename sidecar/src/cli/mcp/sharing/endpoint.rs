@@ -58,13 +58,19 @@ struct Connection {
     id: PeerId,
     own_side: &'static str,
     other_side: &'static str,
+    refuses_open_node: bool,
     load: watch::Receiver<Option<Load>>,
     outgoing: mpsc::Receiver<(Remote, Frame)>,
     incoming: mpsc::Sender<Incoming>,
 }
 
 impl Endpoint {
-    pub(super) fn new(args: ClientArgs, name: String, load: Option<Load>) -> Self {
+    pub(super) fn new(
+        args: ClientArgs,
+        name: String,
+        load: Option<Load>,
+        refuses_open_node: bool,
+    ) -> Self {
         let (own_side, other_side) = load.map_or((CALLER, SHARER), |_| (SHARER, CALLER));
         let load = watch::Sender::new(load);
         let (outgoing, to_send) = mpsc::channel(8192);
@@ -74,6 +80,7 @@ impl Endpoint {
             id: rand::random(),
             own_side,
             other_side,
+            refuses_open_node,
             load: load.subscribe(),
             outgoing: to_send,
             incoming: received,
@@ -194,6 +201,11 @@ impl Connection {
     /// Subscribes, begins to watch the other side, and returns the own member id.
     async fn join(&self, client: &mut Client) -> anyhow::Result<String> {
         client.flush().await?;
+        ensure!(
+            !(self.refuses_open_node && client.admits_anybody()),
+            "the node admits anybody without credentials, who could then call this server with your rights; \
+             remove its anonymous identity, or pass --allow-unverified"
+        );
         client.ask_for_senders().await?;
         let own = self.own_topic()?;
         let inbox = client.open_inbox().await?;

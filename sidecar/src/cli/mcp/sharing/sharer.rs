@@ -87,7 +87,12 @@ pub(crate) async fn share(
     let mut signals = StopSignals::listen()?;
     let mut sharer = Sharer {
         name: name.to_string(),
-        endpoint: Endpoint::new(client, name.to_string(), Some(idle_load(&options))),
+        endpoint: Endpoint::new(
+            client,
+            name.to_string(),
+            Some(idle_load(&options)),
+            !options.allow_unverified,
+        ),
         revision: options.revision,
         options,
         sessions: BTreeMap::new(),

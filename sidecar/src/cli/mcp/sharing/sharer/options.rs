@@ -35,7 +35,7 @@ pub(super) struct Options {
     /// How long running calls may take after SIGTERM or Ctrl-C. A second signal ends them at once
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(super) stop_timeout: Duration,
-    /// Also serve callers on nodes without identities, although your own node has identities
+    /// Also serve anonymous callers, and callers on nodes without identities although your own node has identities
     #[arg(long)]
     pub(super) allow_unverified: bool,
     /// Pass the hosts' roots on to the server. With some servers, a caller can then choose any directory of this machine
