@@ -161,7 +161,7 @@ def test_user_whom_the_machines_node_refuses_learns_why_or_starts_a_node(machine
     assert machine.connect("ann", start=True) == f"port {ANNS_PORT}, jobs: 1"
 
 
-@pytest.mark.parametrize(("taker", "start"), [("bob", True), ("root", True), ("bob", False)])
+@pytest.mark.parametrize(("taker", "start"), [("bob", True), ("root", True), ("bob", False), ("root", False)])
 def test_agent_finds_its_node_again_after_another_user_has_taken_the_port(machine, taker, start):
     machine.start_node("ann")
     code = f"""

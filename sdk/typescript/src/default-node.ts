@@ -14,6 +14,8 @@ import * as sockets from "./sockets.js";
 
 const FIRST_PERSONAL_PORT = 24_222;
 const PERSONAL_PORTS = 2_000;
+/** Each user has several personal ports, because the ids of two users can lead to the same one. */
+const CHOICES = Array.from({ length: 8 }, (_, index) => 251 * index);
 const SERVICE_USER = "tidings";
 
 export class OtherUserError extends DisconnectedError {
@@ -31,15 +33,10 @@ export class OtherUserError extends DisconnectedError {
 export class DefaultNode {
   #host = LOOPBACK;
   #port = DEFAULT_PORT;
-  readonly #restarts: boolean;
   /** The listeners that `locate` has seen last. */
   #listeners = new Map<number, sockets.Socket>();
-  /** An agent that restarts its user's node waits for the outcome, even if root has taken the port meanwhile. */
+  /** An agent that has used its user's own node waits for that one, because a node of root may serve other users. */
   #awaitsOwnNode = false;
-
-  constructor(restarts: boolean) {
-    this.#restarts = restarts;
-  }
 
   get address(): string {
     return `${this.#host}:${this.#port}`;
@@ -48,7 +45,8 @@ export class DefaultNode {
   /** Follows the user's own node, whose port can change with a restart. Without one, the address stays. */
   locate(): void {
     this.#listeners = sockets.listeners();
-    const ports = [FIRST_PERSONAL_PORT + (ownUid() % PERSONAL_PORTS), this.#port, DEFAULT_PORT];
+    const personal = CHOICES.map((choice) => FIRST_PERSONAL_PORT + ((ownUid() + choice) % PERSONAL_PORTS));
+    const ports = [...personal, this.#port, DEFAULT_PORT];
     const ownPort = ports.find((port) => this.#listeners.get(port)?.uid === ownUid());
     if (!ownPort) return;
     this.#host = LOOPBACK;
@@ -88,7 +86,7 @@ export class DefaultNode {
 
   #checkOwner(host: string, port: number, uid: number): void {
     const isDefault = port === this.#port;
-    if (uid === ownUid()) this.#awaitsOwnNode ||= isDefault && this.#restarts;
+    if (uid === ownUid()) this.#awaitsOwnNode ||= isDefault;
     else if ((isDefault && this.#awaitsOwnNode) || !(uid === 0 || nameOf(uid) === SERVICE_USER))
       throw new OtherUserError(host, port, uid);
   }

@@ -25,7 +25,7 @@ export async function connectByTcp(
 ): Promise<nats.NatsConnection> {
   const settings = { ...natsOptions };
   if (settings.tls) settings.tls = Object.assign({ checkServerIdentity }, settings.tls);
-  const node = new DefaultNode(start);
+  const node = new DefaultNode();
   const servers = () => addresses?.map(({ host }) => host) ?? [node.address];
   const connect = () => {
     const options = { ...settings, servers: servers() };

@@ -176,6 +176,7 @@ test("a user whom the machine's node refuses learns why, or starts a node", WITH
 for (const [taker, restarts] of [
   ["bob", true],
   ["root", true],
+  ["root", false],
   ["bob", false],
 ]) {
   test(`an agent with start: ${restarts} finds its node after ${taker} has taken the port`, WITH_USERS, async (t) => {

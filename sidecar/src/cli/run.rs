@@ -31,6 +31,7 @@ use tracing::{error, info, warn};
 use self::background::{Background, Listeners};
 use self::reload::{FixedSettings, Reloader};
 use crate::cli::node_files::{NodeFiles, STAGING};
+use crate::cli::setup::state_dir::SETTINGS;
 use crate::cli::signals::{self, StopSignals};
 use crate::settings::{Settings, SettingsArgs};
 
@@ -45,7 +46,7 @@ use crate::settings::{Settings, SettingsArgs};
 /// Flags override the environment, the environment overrides the file, and the
 /// file overrides the defaults. In the environment, a setting such as
 /// `gossip.interval` is TIDINGS_GOSSIP__INTERVAL. Lists are separated by commas.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct RunArgs {
     #[command(flatten)]
     settings: SettingsArgs,
@@ -55,6 +56,14 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
+    /// Returns the sources of the settings. A node in the background may have got its file after it has started.
+    fn sources(&self) -> SettingsArgs {
+        let mut sources = self.settings.clone();
+        let own_file = self.background.as_ref().map(|dir| dir.join(SETTINGS));
+        sources.config = own_file.filter(|file| file.exists()).or(sources.config);
+        sources
+    }
+
     pub(super) fn background(&self) -> Option<Background> {
         self.background.as_deref().map(Background::in_dir)
     }
@@ -106,7 +115,8 @@ async fn run_once(
 ) -> anyhow::Result<End> {
     let reloads = signals::listen(SignalKind::hangup())?;
     let mut drains = signals::listen(SignalKind::user_defined2())?;
-    let settings = args.settings.load()?;
+    let sources = args.sources();
+    let settings = sources.load()?;
     let in_force = FixedSettings::of(&settings);
     let Settings {
         mut config,
@@ -136,7 +146,7 @@ async fn run_once(
     let clients_wanted = config.node.limits.sessions_max.get();
     let listen = config.node.listen;
     let files = config.node.data_dir.clone().map(|data| NodeFiles {
-        settings: args.settings.config.clone(),
+        settings: sources.config,
         tls: config.tls_dir.clone(),
         data,
         working_dir: PathBuf::new(),
@@ -163,7 +173,13 @@ async fn run_once(
     }
     let data_dir = sidecar.node().config().data_dir.as_deref();
     let process_file = data_dir.and_then(process_file::hold);
-    let reloader = Reloader::start(sidecar.clone(), args.settings.clone(), in_force, reloads);
+    let run_args = args.clone();
+    let reloader = Reloader::start(
+        sidecar.clone(),
+        move || run_args.sources(),
+        in_force,
+        reloads,
+    );
     if let Some(files) = files {
         control::start(sidecar.node(), files, reloader);
     }

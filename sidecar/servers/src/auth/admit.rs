@@ -99,17 +99,21 @@ impl ClientOrigin {
                 let checking = spawn_blocking(move || check_user(user, &admit));
                 checking.await.map_err(|error| error.to_string())?
             }
-            Sender::Forwarded => Err(refusal(
-                format_args!("requests that a proxy at {} forwards", self.ip),
-                self.ip,
+            Sender::Forwarded => Err(self.refusal("requests that a proxy forwards")),
+            Sender::Unknown if self.ip.is_loopback() => Err(self.refusal(
+                "clients that have already closed, or whose user the system cannot tell,",
             )),
-            Sender::Unknown if self.ip.is_loopback() => Err(refusal(
-                format_args!("a client at {} whose user the system cannot tell", self.ip),
-                self.ip,
-            )),
-            Sender::Unknown => Err(refusal(format_args!("clients at {}", self.ip), self.ip)),
+            Sender::Unknown => Err(self.refusal("clients")),
         };
         checked.inspect_err(|refusal| info!("refused a client: {refusal}"))
+    }
+
+    fn refusal(self, who: &str) -> String {
+        let ip = self.ip;
+        format!(
+            "this node has no identities, and does not admit {who} from {ip}; configure identities, or give \
+             everybody at that address full access with `admit = [\"{ip}\"]` in its settings"
+        )
     }
 }
 
@@ -124,15 +128,11 @@ fn check_user(user: UnixUser, admit: &[Admit]) -> Result<(), String> {
             "this node has no identities, and does not admit the user {user}; to admit the user, run \
              `usermod -aG {group} {user}` as root"
         ),
-        false => refusal(format_args!("the user {user}"), format_args!("user:{user}")),
+        false => format!(
+            "this node has no identities, and does not admit the user {user}; its owner can add \
+             `admit = [\"user:{user}\"]` to its settings, and `tidings start` gives each user a node"
+        ),
     })
-}
-
-fn refusal(who: impl fmt::Display, entry: impl fmt::Display) -> String {
-    format!(
-        "this node has no identities, and does not admit {who}; to change that, add \
-         `admit = [\"{entry}\"]` to its settings, or configure identities"
-    )
 }
 
 /// Whether a request has one of the marks that reverse proxies leave.

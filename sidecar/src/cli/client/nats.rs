@@ -64,8 +64,8 @@ impl ClientArgs {
 
     /// Takes the address that `tidings start` has reported, unless the user has named one.
     pub(crate) fn move_to(&mut self, node: SocketAddr) {
-        // The default finds the node at either of these addresses, also if it restarts at the other one.
-        let is_default = [default_node::USUAL, default_node::personal()].contains(&node);
+        // The default finds the node at any of these addresses, also if it restarts at another one.
+        let is_default = node == default_node::USUAL || default_node::is_personal(node);
         if !is_default && matches!(Selected::read(), Ok(Selected::Nothing)) {
             self.server = Servers::found(node);
         }

@@ -62,8 +62,8 @@ impl Selected {
     pub(super) async fn http(&self) -> anyhow::Result<Servers> {
         let found = match self {
             Self::Nothing => {
-                let personal = default_node::personal_in_use().and_then(http_in_files);
-                return Ok(personal.map_or_else(Servers::usual_http, Servers::found));
+                let client = default_node::personal_in_use().unwrap_or(default_node::USUAL);
+                return Ok(http_in_files(client).map_or_else(Servers::usual_http, Servers::found));
             }
             Self::Local(addr, address) => match http_in_files(*addr) {
                 Some(http) => Some(self.at(http)),

@@ -82,7 +82,7 @@ impl LocalArgs {
         let client = asked.or(usual).filter(|client| client.port() != 0);
         let mut client = client.context(NO_PORT)?;
         let mut is_usual =
-            Some(client) == usual || (usual == Some(USUAL) && client == default_node::personal());
+            Some(client) == usual || (usual == Some(USUAL) && default_node::is_personal(client));
         if !is_usual && let Some((state, _)) = &state {
             let further = state.of_further_node(client);
             // The usual node may listen on all interfaces, or have its address from a variable.
@@ -145,11 +145,16 @@ impl LocalNode {
         let is_of_another = |user: UnixUser| user != UnixUser::current();
         if !self.is_named
             && self.client == USUAL
-            && UnixUser::listening(USUAL).is_ok_and(|user| user.is_some_and(is_of_another))
-            && (self.background.has_crashed() || refuses_this_user(USUAL, OWN_GREETING_MAX).await)
+            && default_node::user_at(USUAL).is_some_and(is_of_another)
+            && (self.background.has_crashed() || self.refuses_this_user().await)
         {
             self.client = default_node::personal();
         }
+    }
+
+    /// Whether the node at the address has no identities, and does not admit this user.
+    pub(super) async fn refuses_this_user(&self) -> bool {
+        refuses_this_user(self.client, OWN_GREETING_MAX).await
     }
 
     /// Returns the node that accepts clients at the address. Fails if another program listens there.

@@ -27,9 +27,11 @@ impl Process {
         let mut run = Command::new(std::env::current_exe().context("cannot find this program")?);
         run.arg("run").arg("--background").arg(dir);
         run.args(["--client", &node.client.to_string()]);
-        // The user who has the usual port for clients probably has the one for HTTP, too.
-        let is_displaced = node.client == default_node::personal()
-            && node.config()?.http == Config::default().http;
+        // The user who has the usual port for clients needs the one for HTTP, too.
+        let usual_http = Config::default().http;
+        let is_taken = default_node::is_personal(node.client)
+            || usual_http.and_then(default_node::user_at).is_some();
+        let is_displaced = is_taken && node.config()?.http == usual_http;
         if let Some(http) = http.or((is_displaced || !node.is_usual).then_some("127.0.0.1:0")) {
             run.args(["--http", http]);
         }

@@ -54,9 +54,23 @@ pub(crate) async fn start(args: &StartArgs) -> anyhow::Result<()> {
     if args.private {
         selection.client.get_or_insert(private::port().to_string());
     }
-    let mut node = selection.find()?;
-    node.avoid_closed_node().await;
-    let (running, started) = find_or_start(&node, args).await?;
+    let mut node = find(&selection).await?;
+    let (running, started) = loop {
+        let failure = match find_or_start(&node, args).await {
+            Ok(found) => break found,
+            Err(failure) => failure,
+        };
+        // Another user may have taken the port at the same moment.
+        match find(&selection).await {
+            Ok(moved) if moved.client != node.client => node = moved,
+            _ => return Err(failure),
+        }
+    };
+    ensure!(
+        running.pid.is_some() || !running.shared || !node.refuses_this_user().await,
+        "the node at {} is another user's, and does not admit you; choose another port",
+        node.client
+    );
     ensure!(
         !args.private || (running.pid.is_some() && !running.shared),
         "the node at {} is not your private one; stop it, or choose another port with --client",
@@ -95,6 +109,12 @@ pub(crate) async fn start(args: &StartArgs) -> anyhow::Result<()> {
         text += &format!("To stop it:  tidings stop{flag}\n");
     }
     output::write_stdout(text)
+}
+
+async fn find(selection: &LocalArgs) -> anyhow::Result<LocalNode> {
+    let mut node = selection.find()?;
+    node.avoid_closed_node().await;
+    Ok(node)
 }
 
 /// Returns the node, and whether this call has started it.

@@ -24,7 +24,7 @@ impl Reloader {
     /// Reloads for each SIGHUP and each request, one at a time, until the node stops.
     pub(super) fn start(
         sidecar: Sidecar,
-        args: SettingsArgs,
+        sources: impl Fn() -> SettingsArgs + Send + 'static,
         in_force: FixedSettings,
         mut hangups: Signal,
     ) -> Self {
@@ -37,6 +37,7 @@ impl Reloader {
                     _ = hangups.recv() => None,
                     Some(asker) = requests.recv() => Some(asker),
                 };
+                let args = sources();
                 let report = reload(&sidecar, &args, &in_force).await;
                 if let Some(asker) = asker {
                     let _ = asker.send(report);

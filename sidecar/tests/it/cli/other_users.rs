@@ -15,6 +15,9 @@ const BOB: &str = "bob";
 /// A member of the groups `staff` and `tidings`.
 const EVE: &str = "eve";
 const SERVICE: &str = "tidings";
+/// The ids of these users lead to the same personal port as those of their twins.
+const TWIN_OF_ADA: &str = "adele";
+const TWIN_OF_BOB: &str = "bobby";
 
 /// A machine with its own users, ports and processes, which end when it is dropped.
 struct Machine {
@@ -31,6 +34,8 @@ impl Machine {
             (BOB, 60_002),
             (EVE, 60_003),
             (SERVICE, 999),
+            (TWIN_OF_ADA, 62_001),
+            (TWIN_OF_BOB, 62_002),
         ];
         let users = users.map(|(name, id)| format!("{name}:x:{id}:{id}::/:/bin/sh\n"));
         fs::write(dir.path().join("passwd"), users.concat()).unwrap();
@@ -187,15 +192,51 @@ fn each_user_gets_a_node_of_its_own_and_finds_its_jobs_again() {
 }
 
 #[test]
+fn users_get_their_nodes_although_they_start_at_once_and_their_ports_collide() {
+    let machine = Machine::new();
+    let _web_server = Running::start(machine.shell(ROOT, "exec $T run --client none"));
+    until("the port for HTTP is taken", || {
+        machine.shell(ROOT, "$T ready").status().unwrap().success()
+    });
+    let users = [ADA, BOB, TWIN_OF_BOB, TWIN_OF_ADA];
+    let starts = users.map(|user| Running::start(machine.shell(user, "$T start && $T nodes")));
+    for start in starts {
+        let (code, said) = start.end();
+        assert_eq!(code, Some(0), "{said}");
+    }
+    let mut ports = users.map(|user| machine.start(user)["client"].to_string());
+    ports.sort();
+    assert!(ports.windows(2).all(|pair| pair[0] != pair[1]), "{ports:?}");
+}
+
+#[test]
+fn start_fails_at_a_named_node_that_refuses_the_user_until_a_new_settings_file_admits_it() {
+    let machine = Machine::new();
+    machine.start(ADA);
+    let start = "TIDINGS_SERVER=4222 $T start";
+    assert!(complaint(machine.shell(BOB, start)).contains("does not admit you"));
+    let admit = r#"echo 'admit = ["user:bob"]' > ~/.local/state/tidings/tidings.toml && $T reload"#;
+    machine.run(ADA, admit);
+    machine.run(BOB, start);
+}
+
+#[test]
 fn crashed_node_returns_although_a_node_of_root_has_taken_its_port() {
     let machine = Machine::new();
     let pid = &machine.start(ADA)["pid"];
+    let subscriber = Running::start(machine.shell(ADA, "exec $T sub a"));
+    subscriber.says("subscribed");
     machine.run(ADA, &format!("$T job submit of.ada 1 && kill -9 {pid}"));
     let state = || text(&machine.shell(ADA, "$T status").output().unwrap().stdout);
     until("the node has ended", || state().contains("crashed"));
     let _node = machine.node(ROOT, "admit = ['everybody']");
+    // The subscriber tries root's node several times meanwhile.
+    std::thread::sleep(std::time::Duration::from_secs(3));
     let jobs = machine.run(ADA, "$T start --if-crashed && $T job list");
     assert!(jobs.contains("of.ada"), "{jobs}");
+    until("the subscriber finds its own node", || {
+        machine.run(ADA, "$T members a --json").contains("node")
+    });
 }
 
 #[test]

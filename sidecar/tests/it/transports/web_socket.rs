@@ -184,10 +184,7 @@ async fn websocket_that_the_owners_proxy_has_forwarded_is_refused() {
         assert!(client.line().await.starts_with("INFO {"));
         client.send("PING\r\n").await;
         let refusal = client.line().await;
-        assert!(
-            refusal.contains("that a proxy at 127.0.0.1 forwards"),
-            "{refusal}"
-        );
+        assert!(refusal.contains("that a proxy forwards"), "{refusal}");
     }
 }
 

@@ -20,6 +20,8 @@ from .addresses import DEFAULT_PORT, LOOPBACK, is_loopback
 
 FIRST_PERSONAL_PORT = 24222
 PERSONAL_PORTS = 2000
+CHOICES = range(0, 2000, 251)
+"""Each user has several personal ports, because the ids of two users can lead to the same one."""
 SERVICE_USER = "tidings"
 
 
@@ -39,14 +41,13 @@ class OtherUserError(errors.Error):
 
 
 class DefaultNode:
-    def __init__(self, restarts: bool) -> None:
+    def __init__(self) -> None:
         self._host = LOOPBACK
         self._port = DEFAULT_PORT
-        self._restarts = restarts
         self._listeners: dict[int, sockets.Socket] = {}
         """The listeners that `locate` has seen last."""
         self._awaits_own_node = False
-        """An agent that restarts its user's node waits for the outcome, even if root has taken the port meanwhile."""
+        """An agent that has used its user's own node waits for that one, because a node of root may serve other users."""
 
     @property
     def url(self) -> str:
@@ -60,7 +61,8 @@ class DefaultNode:
             return
         if not listeners:
             return
-        for port in (FIRST_PERSONAL_PORT + os.geteuid() % PERSONAL_PORTS, self._port, DEFAULT_PORT):
+        personal = (FIRST_PERSONAL_PORT + (os.geteuid() + choice) % PERSONAL_PORTS for choice in CHOICES)
+        for port in (*personal, self._port, DEFAULT_PORT):
             if port in listeners and listeners[port].uid == os.geteuid():
                 self._host = LOOPBACK
                 self._port = port
@@ -108,7 +110,7 @@ class DefaultNode:
     def _check_owner(self, host: str, port: int, uid: int) -> None:
         is_default = port == self._port
         if uid == os.geteuid():
-            self._awaits_own_node |= is_default and self._restarts
+            self._awaits_own_node |= is_default
         elif (is_default and self._awaits_own_node) or not (uid == 0 or _name_of(uid) == SERVICE_USER):
             raise OtherUserError(host, port, uid)
 

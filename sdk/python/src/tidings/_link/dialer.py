@@ -70,7 +70,7 @@ class Dialer:
         self.stats = dict.fromkeys(["in_msgs", "out_msgs", "in_bytes", "out_bytes", "reconnects", "errors_received"], 0)
         self._local = next((address.local for address in addresses if address.local), None)
         self._start = start
-        self._default = DefaultNode(restarts=start) if servers is None else None
+        self._default = DefaultNode() if servers is None else None
         self._default_url = addresses[0].url
         """The address of the default node in `servers`."""
         if self._default:

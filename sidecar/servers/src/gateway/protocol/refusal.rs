@@ -73,8 +73,15 @@ impl Refusal {
             Operation::Publish => ("publish", "publish on"),
             _ => ("subscribe", "subscribe to"),
         };
+        let needed = if subject.starts_with("_INBOX.") {
+            "`_INBOX.>`"
+        } else {
+            "that"
+        };
         let forbidden = || {
-            format!("the client's role may not {verb} {subject}; it needs that in `{operation}`")
+            format!(
+                "the client's role may not {verb} {subject}; it needs {needed} in `{operation}`"
+            )
         };
         let error = self.reason.clone().unwrap_or_else(forbidden);
         let mut json =
