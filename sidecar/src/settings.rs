@@ -107,6 +107,8 @@ pub(crate) struct Settings {
     pub(crate) unresolved: Option<anyhow::Error>,
 }
 
+/// The name of the settings file in a node's directory.
+pub(crate) const SETTINGS: &str = "tidings.toml";
 /// Advice for a configuration with seeds but without certificates.
 const MAKE_CERTIFICATES: &str = "make some with `tidings tls ca create` and `tidings tls cert \
                                  create`, and name their directory as tls_dir";

@@ -35,7 +35,7 @@ export class DefaultNode {
   #port = DEFAULT_PORT;
   /** The listeners that `locate` has seen last. */
   #listeners = new Map<number, sockets.Socket>();
-  /** An agent that has used its user's own node waits for that one, because a node of root may serve other users. */
+  /** An agent that has used its user's node waits for that one, because root's node may serve other users. */
   #awaitsOwnNode = false;
 
   get address(): string {

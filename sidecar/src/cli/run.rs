@@ -31,9 +31,8 @@ use tracing::{error, info, warn};
 use self::background::{Background, Listeners};
 use self::reload::{FixedSettings, Reloader};
 use crate::cli::node_files::{NodeFiles, STAGING};
-use crate::cli::setup::state_dir::SETTINGS;
 use crate::cli::signals::{self, StopSignals};
-use crate::settings::{Settings, SettingsArgs};
+use crate::settings::{SETTINGS, Settings, SettingsArgs};
 
 /// Run a node until SIGTERM or SIGINT asks it to leave; a second signal ends it at once
 ///

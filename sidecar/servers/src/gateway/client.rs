@@ -300,6 +300,15 @@ impl Client {
         Ok(())
     }
 
+    /// Returns the reply subject on which only this client's identity gets the answer. A client that does not
+    /// listen there is passing on the request of another one, whose reply subject must stay as it is.
+    fn private_reply(&mut self, reply: Topic) -> Topic {
+        match self.session.access().private_inbox(&reply) {
+            Some(private) if self.inbox_for(&reply).is_some() => private,
+            _ => reply,
+        }
+    }
+
     /// Publishes a message. Returns the number of its recipients: subscriptions here, and nodes.
     fn publish(
         &mut self,

@@ -19,8 +19,8 @@ use crate::cli::client::selected::Selected;
 use crate::cli::output;
 use crate::cli::run::background::{Background, is_reached_at};
 use crate::cli::setup::place::Place;
-use crate::cli::setup::state_dir::{SETTINGS, StateDir};
-use crate::settings::SettingsArgs;
+use crate::cli::setup::state_dir::StateDir;
+use crate::settings::{SETTINGS, SettingsArgs};
 
 /// The flags that select a node in the background.
 #[derive(Debug, Clone, Default, Args)]

@@ -11,7 +11,7 @@ use tidings_servers::tls::files::{self, PRIVATE};
 
 use super::node::{LocalNode, settings_file};
 use crate::cli::setup::place::Place;
-use crate::cli::setup::state_dir::SETTINGS;
+use crate::settings::SETTINGS;
 use crate::settings::file::{read_text, read_toml};
 
 /// Returns a port that differs between users, and that systems do not give to outgoing connections.

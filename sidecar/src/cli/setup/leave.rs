@@ -15,12 +15,11 @@ use tidings_servers::tls::files::{self, CA_KEY, NODE};
 use super::control;
 use super::moving;
 use super::place::{FORMER_PREFIX, Place, is_same_path};
-use super::state_dir::SETTINGS;
 use crate::cli::node_files::{INCARNATION, JOBS, PEERS};
 use crate::cli::output;
 use crate::cli::run::background::Background;
 use crate::cli::run::process_file;
-use crate::settings::SettingsArgs;
+use crate::settings::{SETTINGS, SettingsArgs};
 
 /// Take this machine out of its cluster, so that `init`, `join` and `start` work as on a new one
 ///

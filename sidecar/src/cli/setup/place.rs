@@ -12,8 +12,9 @@ use tidings_servers::Config;
 use tidings_servers::join::Issuer;
 use tidings_servers::tls::files::{CA, CA_KEY, NODE, NODE_KEY};
 
-use super::state_dir::{SETTINGS, StateDir};
+use super::state_dir::StateDir;
 use crate::cli::run::run_lock;
+use crate::settings::SETTINGS;
 use crate::settings::file::read_toml;
 
 /// The files of a node: in the places of the package's service, or in one directory.

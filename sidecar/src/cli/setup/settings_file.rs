@@ -13,8 +13,8 @@ use toml::de::DeTable;
 
 use super::moving;
 use super::place::{Place, create_dir};
-use super::state_dir::SETTINGS;
 use crate::cli::node_files::INCARNATION;
+use crate::settings::SETTINGS;
 use crate::settings::file::read_text;
 
 /// Writes the settings with these values, unless a settings file exists.

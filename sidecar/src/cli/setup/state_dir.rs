@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use tracing::debug;
 
+use crate::settings::SETTINGS;
+
 /// The directory of a user's usual node. Further nodes are in its subdirectories.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct StateDir {
@@ -106,6 +108,4 @@ fn file_name(client: SocketAddr) -> String {
     format!("{}-{}", client.ip(), client.port())
 }
 
-/// The name of a node's settings file.
-pub(crate) const SETTINGS: &str = "tidings.toml";
 const LINKS: &str = "addresses";

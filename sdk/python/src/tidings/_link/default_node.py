@@ -47,7 +47,7 @@ class DefaultNode:
         self._listeners: dict[int, sockets.Socket] = {}
         """The listeners that `locate` has seen last."""
         self._awaits_own_node = False
-        """An agent that has used its user's own node waits for that one, because a node of root may serve other users."""
+        """An agent that has used its user's node waits for that one, because root's node may serve other users."""
 
     @property
     def url(self) -> str:

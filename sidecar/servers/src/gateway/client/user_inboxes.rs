@@ -9,7 +9,6 @@ use std::borrow::Cow;
 
 use tidings::{Session, Topic};
 
-use super::Client;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::{Op, Publication};
 use crate::gateway::protocol::refusal::{Operation, Refusal};
@@ -52,17 +51,6 @@ pub(super) fn map<'a>(
             })
         }
         _ => None,
-    }
-}
-
-impl Client {
-    /// Returns the reply subject on which only this client's identity gets the answer. A client that does not
-    /// listen there is passing on the request of another one, whose reply subject must stay as it is.
-    pub(super) fn private_reply(&mut self, reply: Topic) -> Topic {
-        match self.session.access().private_inbox(&reply) {
-            Some(private) if self.inbox_for(&reply).is_some() => private,
-            _ => reply,
-        }
     }
 }
 
