@@ -29,6 +29,9 @@ role = "guests"
 anonymous = true
 
 [roles.agents]
+publish = [">"]
+subscribe = [">"]
+describe = true
 work = [">"]
 
 [roles.guests]
