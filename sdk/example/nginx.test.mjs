@@ -43,7 +43,9 @@ await run("openssl", certify.split(" "));
 process.env.SSL_CERT_FILE = resolve("cert.pem");
 
 const providerKey = example("jwks_url").replace("login.example/.well-known", "localhost");
-const rules = `${providerKey}${SETTINGS.slice(SETTINGS.indexOf("[[token_keys]]"))}[roles.staff]`;
+const keysAndRoles = `${providerKey}${SETTINGS.slice(SETTINGS.indexOf("[[token_keys]]"))}[roles.staff]`;
+// The provider and the backend sign for the same people.
+const rules = keysAndRoles.replaceAll("[[token_keys]]", '[[token_keys]]\nuser_prefix = ""');
 const settings = `${example("http_hosts")}lame_duck_grace = "5min"\n${rules}`;
 const nodes = await startSite(settings, "https://app.example", "wss://live.app.example/nats");
 

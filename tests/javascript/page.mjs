@@ -21,6 +21,7 @@ const IDENTITIES = `
   [roles.workers]
   scope = "factory"
   subscribe = { allow = ["work.>"] }
+  view = "scope"
   [roles.watchers]
   work = [">"]
   view = "everything"

@@ -122,7 +122,7 @@ def identity(name: str, role: str) -> str:
 def role(name: str, *tools: str) -> str:
     """Returns the settings of a role that may use only these tools."""
     topics = ["$TIDINGS.*.mcp-share.files.>", *(f"mcp-share.files.tool.{tool}" for tool in tools)]
-    return f"[roles.{name}]\npublish = {topics}\nsubscribe = '>'\n"
+    return f"[roles.{name}]\npublish = {topics}\nsubscribe = ['mcp-share.files.caller.*', '_INBOX.>']\n"
 
 
 async def call(host: Client, tool: str, text: object = "", **options: Any) -> list[str]:

@@ -142,7 +142,7 @@ async def stateless_host_gets_away_from_a_hanging_process_and_is_told(world: Wor
 
 async def user_with_a_signed_token_gets_the_tools_of_its_role(world: World) -> None:
     secret = "s" * 32
-    readers = role("readers", "line") + "subscribe = ['mcp-share.files.caller.*', '_INBOX.>']\n"
+    readers = role("readers", "line")
     node = await world.node(f"{GPU}{readers}[[token_keys]]\nname = 'web'\nsecret = '{secret}'\nroles = ['readers']\n")
     await node.share(server=[*PUPPET, "echo line"], token="gpu")
     token = jwt.encode({"sub": "ann", "role": "readers", "exp": int(time.time()) + 600}, jwt.Key.load(secret, "HS256"))
