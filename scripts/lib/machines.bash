@@ -45,7 +45,8 @@ start_container() { # NODE [FILE:MOUNT | VARIABLE=VALUE]... -- [ARGUMENT...]
     runc run --bundle "$dir/$node" --pid-file "$dir/$node/container" "$(ns "$node")" </dev/null &>>"$dir/$node.log" &
     eventually test -s "$dir/$node/container"
     remember_process "$(pid_file "$node")" $!
-    entrance[$node]="--all --target $(<"$dir/$node/container")" paths[$node]=/usr/bin
+    # Commands run as the image's user, as they do with `docker exec` and `kubectl exec`.
+    entrance[$node]="--all --setuid 10001 --setgid 10001 --target $(<"$dir/$node/container")" paths[$node]=/usr/bin
 }
 
 # Prints the path of a minimal system with systemd. Makes it once, from this machine's apt sources.
