@@ -244,7 +244,8 @@ impl TokenKeys {
             TokenError::Signature => 1,
             TokenError::Issuer => 2,
             TokenError::UnknownKey => 3,
-            _ => 4,
+            TokenError::Audience => 4,
+            _ => 5,
         };
         let mut refusal = TokenError::Algorithm;
         for key in &self.0 {
