@@ -1,6 +1,6 @@
 //! Reply inboxes that belong to an identity.
 //!
-//! Whoever receives a request learns the name of its inbox, and could subscribe to it. So requests of an identity
+//! The receiver of a request learns the name of its inbox, and could subscribe to it. So requests of an identity
 //! name their inbox below a prefix of that identity, such as `_INBOX.id:5f0c….x` for `_INBOX.x`. Only the identity itself and auditors
 //! receive the messages there. The patterns of a role apply to the name without the prefix.
 

@@ -114,7 +114,7 @@ pub struct RoleConfig {
     /// The rate at which each identity may publish on a node. Default unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_rate: Option<Rate>,
-    /// What an omitted `work` grants to configured identities, in a policy of an earlier release.
+    /// The topics that an omitted `work` grants to configured identities, in a policy of an earlier release.
     #[serde(skip)]
     #[doc(hidden)]
     pub implied_work: Option<Rules<Pattern>>,

@@ -1,4 +1,4 @@
-//! What a role grants, including the meaning of the keys that it omits.
+//! Converts a role to rights, and defines the meaning of the keys that it omits.
 
 use tidings::Pattern;
 use tidings::access::{Permissions, Rights, Rules, Visibility};

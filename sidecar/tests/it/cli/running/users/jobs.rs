@@ -1,4 +1,4 @@
-//! What a user learns about the programs that serve it.
+//! A user with a signed token does not see the standard error of the programs that serve it.
 
 use super::super::process::{Running, output, printed};
 use super::*;
