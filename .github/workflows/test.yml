@@ -39,7 +39,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [upgrades, platforms, arm, swarms, hundred, thousand, placement, bugs, fresh, fuzz, overload, jobs, crates, packages, slow, zenoh, frameworks, apps, alerts, hosts, sharing, soak]
+        part: [upgrades, platforms, arm, swarms, hundred, thousand, placement, voters, bugs, fresh, fuzz, overload, jobs, crates, packages, slow, zenoh, frameworks, apps, alerts, hosts, sharing, soak]
     runs-on: ubuntu-24.04
     container: *debian
     steps:

@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: The node reaches no other node.
           description: "`tidings doctor` shows the reason."
+      - alert: TidingsNoMajority
+        expr: tidings_majority == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Claims and serial jobs wait, because the node reaches no majority of the voters.
+          description: "`tidings voters` shows which are missing."
       - alert: TidingsLinkMissing
         expr: tidings_links_missing > 0
         for: 2m

@@ -52,14 +52,22 @@ impl Authority {
 }
 
 impl Identity {
+    /// Whether the node is ephemeral: its certificate says that its name is leased.
+    pub fn is_ephemeral(&self) -> bool {
+        self.unit().is_some_and(|unit| unit.starts_with(LEASE_UNIT))
+    }
+
     /// Returns the node's public key if its certificate says that it is [`Renewable`].
     pub fn renewable_key(&self) -> Option<[u8; 32]> {
+        let key = *AuthorityKey::of_certificate(self.chain().first()?)?.as_bytes();
+        (self.unit()? == RENEWABLE_UNIT || self.is_ephemeral()).then_some(key)
+    }
+
+    fn unit(&self) -> Option<String> {
         let der = self.chain().into_iter().next()?;
         let (_, certificate) = X509Certificate::from_der(&der).ok()?;
         let mut units = certificate.subject().iter_organizational_unit();
-        let unit = units.next()?.as_str().ok()?;
-        let key = *AuthorityKey::of_certificate(&der)?.as_bytes();
-        (unit == RENEWABLE_UNIT || unit.starts_with(LEASE_UNIT)).then_some(key)
+        Some(units.next()?.as_str().ok()?.to_owned())
     }
 }
 

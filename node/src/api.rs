@@ -67,6 +67,7 @@ pub mod claims {
     pub use crate::features::claims::release::ForcedRelease;
     pub use crate::features::claims::ticket::Claimant;
     pub use crate::features::claims::wait::{ClaimWait, WaitCode};
+    pub use crate::features::quorum::listing::{VoterInfo, Voters};
     pub use crate::session::claims::Claim;
 }
 

@@ -20,6 +20,7 @@ pub(crate) mod kept;
 pub(crate) mod last_values;
 pub(crate) mod notary;
 pub(crate) mod operations;
+pub(crate) mod quorum;
 pub(crate) mod rates;
 pub(crate) mod resume_key;
 pub(crate) mod schemas;

@@ -20,6 +20,7 @@ mod known_peers;
 mod last_values;
 mod own_addrs;
 pub(crate) mod policy;
+mod quorum;
 pub(crate) mod reachability;
 mod receiving;
 mod recovery;
@@ -70,6 +71,7 @@ use crate::features::history::file::HistoryFile;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::Service;
 use crate::features::kept::file::KeptFile;
+use crate::features::quorum::lessees::Work;
 use crate::features::streams::local_streams::StreamStats;
 use crate::features::{explanation, schemas};
 use crate::session::inbox::Inbox;
@@ -578,9 +580,21 @@ impl Inner {
         let goodbye = async {
             let left = || until.saturating_duration_since(Instant::now());
             // Peers stop listening to a node's messages about jobs once it has departed.
-            #[cfg(feature = "jobs")]
-            self.jobs.leave(drain / 4).await;
-            self.jobs_closed.cancel();
+            let jobs_left = async {
+                #[cfg(feature = "jobs")]
+                self.jobs.leave(drain / 4).await;
+                self.jobs_closed.cancel();
+            };
+            let leaves_holders = self.sessions.claims.leaves_holders();
+            let work = if leaves_holders {
+                Work::CLAIMS
+            } else {
+                Work::NONE
+            };
+            let _ = tokio::join!(
+                jobs_left,
+                timeout(left() / 2, self.sessions.quorum.leave(work))
+            );
             let _ = timeout(left() / 4, self.sessions.features.histories.hand_over()).await;
             self.sessions.membership.depart(left() / 2).await;
             succession::hand_over(&self.sessions, left() / 2).await;

@@ -69,6 +69,7 @@ use crate::features::Features;
 use crate::features::calls::CallReceivers;
 use crate::features::claims::service::Claims;
 use crate::features::history::followers::Followers;
+use crate::features::quorum::service::Quorum;
 use crate::features::resume_key::Mark;
 use crate::features::streams::local_streams::LocalStreams;
 use crate::features::streams::naming::Naming;
@@ -154,6 +155,7 @@ pub(crate) struct Sessions {
     pub(crate) broker: Arc<Broker>,
     pub(crate) features: Arc<Features>,
     pub(crate) membership: Membership,
+    pub(crate) quorum: Arc<Quorum>,
     /// None for a node on its own.
     pub(crate) transport: Option<Transport>,
     pub(crate) limits: Limits,

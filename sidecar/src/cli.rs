@@ -37,7 +37,8 @@ use tidings_servers::address::unquoted;
 use tokio::runtime::Builder;
 
 use cluster::{
-    agents, claims, doctor, drain, explain, members, nodes, ready, revoke, top, topics, watch,
+    agents, claims, doctor, drain, explain, members, nodes, ready, revoke, top, topics, voters,
+    watch,
 };
 use config::ConfigCommand;
 use jobs::JobCommand;
@@ -92,6 +93,7 @@ pub(crate) enum Command {
     Topics(topics::TopicsArgs),
     Members(members::MembersArgs),
     Claims(claims::ClaimsArgs),
+    Voters(voters::VotersArgs),
     Explain(explain::ExplainArgs),
     Watch(watch::WatchArgs),
     Top(top::TopArgs),
@@ -213,6 +215,7 @@ impl Command {
             Self::Topics(args) => block_on(client(), topics::topics(&args)).map(done),
             Self::Members(args) => block_on(client(), members::members(&args)).map(done),
             Self::Claims(args) => block_on(client(), claims::claims(&args)).map(done),
+            Self::Voters(args) => block_on(client(), voters::voters(&args)).map(done),
             Self::Explain(args) => block_on(client(), explain::explain(&args)).map(done),
             Self::Watch(args) => block_on(client(), watch::watch(&args)).map(done),
             Self::Top(args) => block_on(client(), top::top(&args)),

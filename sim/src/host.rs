@@ -27,7 +27,7 @@ use crate::clients::agent::Agent;
 use crate::clients::replica;
 use crate::clients::resuming::OpenNodes;
 use crate::clients::server::Server;
-use crate::host::disk::SimDisk;
+use crate::host::disk::{SimDisk, VOTE_FILE};
 use crate::host::sim_net::SimNet;
 use crate::journal::job_event::JobEvent;
 use crate::journal::watch_replay::WatchReplay;
@@ -49,7 +49,7 @@ const SLICE_MS_MAX: u64 = 10;
 pub struct Host {
     /// The host's number.
     pub number: usize,
-    /// Its disk, on which nodes store only jobs and history.
+    /// Its disk, on which nodes store only jobs, history and their votes.
     pub disk: Option<SimDisk>,
     /// The error of its wall clock, in seconds.
     pub clock_off: Arc<AtomicI64>,
@@ -225,6 +225,11 @@ impl Host {
             ..env.config(self.number)
         };
         let disk = self.disk.as_ref().map(SimDisk::mount);
+        if self.last_incarnation.is_some() && !disk.as_ref().is_some_and(|disk| disk.has(VOTE_FILE))
+        {
+            env.journal
+                .record(TraceEvent::VoteLost { host: self.number });
+        }
         let node = Node::start_on_disk(config, Some(identity), Arc::new(net), disk).await;
         let node = node.with_context(|| format!("host {} does not start", self.number))?;
         let (host, incarnation) = (self.number, node.incarnation());

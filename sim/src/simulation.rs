@@ -268,6 +268,7 @@ impl Simulation {
         if self.has_failed() || self.env.plan.lossy_quiet {
             return;
         }
+        self.restore_majority().await;
         // These are the links that must hold from now on.
         self.check_links();
         self.begin_phase(Phase::Quiet);
@@ -433,6 +434,10 @@ impl Simulation {
             let Some(instance) = host.instance() else {
                 continue;
             };
+            if !instance.node.voters().has_majority {
+                let host = host.number;
+                self.env.journal.record(TraceEvent::NoMajority { host });
+            }
             self.env
                 .journal
                 .record_links(host.number, &instance.node.links());

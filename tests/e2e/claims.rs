@@ -3,13 +3,14 @@
 //! `CLAIM_NAMES` sets the number of names in the race. `scripts/test long jobs` uses 1,000.
 
 use std::cell::Cell;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use async_nats::Client;
 use futures::future::try_join_all;
 use serde_json::Value;
-use tidings_tests::{Cluster, Inbox, parameter, previous_binary, wait_until};
+use tidings_tests::{Cluster, Inbox, Program, binary, parameter, previous_binary, wait_until};
 use tokio::time::{Instant, sleep};
 
 const AGENTS: usize = 30;
@@ -42,12 +43,12 @@ async fn agents_that_race_for_names_lose_no_increment() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_side_of_a_partition_has_a_holder_and_the_older_one_stays() -> Result<()> {
+async fn with_min_nodes_1_each_side_has_a_holder_and_the_older_one_stays() -> Result<()> {
     let cluster = Cluster::up(3)?;
     // The older holder has neither the larger side nor the first node name in its favour.
-    let mut older = Claim::at(&cluster, 3, "planner").await?;
+    let mut older = Claim::at(&cluster, 3, "min_nodes=1.planner").await?;
     let fence = older.held().await?;
-    let mut younger = Claim::at(&cluster, 1, "planner").await?;
+    let mut younger = Claim::at(&cluster, 1, "min_nodes=1.planner").await?;
     wait_for_line(&cluster, 2).await?;
 
     cluster.partition(&["n3"])?;
@@ -71,12 +72,11 @@ async fn each_side_of_a_partition_has_a_holder_and_the_older_one_stays() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn claim_that_needs_a_majority_never_has_two_holders() -> Result<()> {
-    const MAJORITY: &str = "min_nodes=2.planner";
+async fn claim_never_has_two_holders_by_default() -> Result<()> {
     let cluster = Cluster::up(3)?;
-    let mut first = Claim::at(&cluster, 3, MAJORITY).await?;
+    let mut first = Claim::at(&cluster, 3, "planner").await?;
     let first_fence = first.held().await?;
-    let mut second = Claim::at(&cluster, 1, MAJORITY).await?;
+    let mut second = Claim::at(&cluster, 1, "planner").await?;
     wait_for_line(&cluster, 2).await?;
 
     cluster.partition(&["n3"])?;
@@ -87,7 +87,7 @@ async fn claim_that_needs_a_majority_never_has_two_holders() -> Result<()> {
     };
     ensure!(loss["code"] == "too_few_nodes", "{loss}");
     first.release().await?;
-    let mut third = Claim::at(&cluster, 3, MAJORITY).await?;
+    let mut third = Claim::at(&cluster, 3, "planner").await?;
     let second_fence = second.held().await?;
     ensure!(second_fence > first_fence);
 
@@ -100,7 +100,7 @@ async fn claim_that_needs_a_majority_never_has_two_holders() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn claim_that_needs_a_majority_outlasts_a_connection_that_a_proxy_closes() -> Result<()> {
+async fn claim_with_min_nodes_outlasts_a_connection_that_a_proxy_closes() -> Result<()> {
     let cluster = Cluster::up(2)?;
     let mut holder = tidings_test_client::Client::connect(&cluster.node(1)?.client).await;
     holder
@@ -128,6 +128,101 @@ async fn claim_that_needs_a_majority_outlasts_a_connection_that_a_proxy_closes()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn claim_that_waits_for_a_majority_names_the_command_that_ends_the_wait() -> Result<()> {
+    let cluster = Cluster::up(2)?;
+    let voters = |flags: &[&str]| {
+        let mut command = Command::new(binary());
+        command
+            .args(["voters", "--http", &cluster.node(2)?.http])
+            .args(flags);
+        Program::start(command)?.finish()
+    };
+    wait_until("both nodes vote", async || {
+        voters(&[]).is_ok_and(|list| list.matches("present").count() == 2)
+    })
+    .await;
+    cluster.kill("n1")?;
+    let mut claim = Claim::at(&cluster, 2, "explain=true.planner").await?;
+    let reason = loop {
+        let wait = claim.notice("waiting").await?;
+        if wait["code"] == "no_majority" {
+            break wait["reason"].to_string();
+        }
+    };
+    ensure!(
+        reason.contains("`tidings voters --give-up-missing`"),
+        "{reason}"
+    );
+    let list = voters(&[])?;
+    ensure!(list.contains("this node misses n1"), "{list}");
+
+    let list = voters(&["--give-up-missing"])?;
+    ensure!(
+        !list.contains("n1") && list.contains("has a majority"),
+        "{list}"
+    );
+    claim.held().await?;
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upgrade_from_the_previous_release_deposes_no_leader() -> Result<()> {
+    let cluster = Cluster::with_binary(3, &previous_binary()?)?;
+    let servers: Vec<_> = cluster
+        .nodes()?
+        .into_iter()
+        .map(|node| node.client)
+        .collect();
+    let notes = tempfile::NamedTempFile::new()?;
+    let mut leaders = Vec::new();
+    for (topic, program) in [("old", previous_binary()?), ("new", binary().into())] {
+        let mut command = Command::new(program);
+        let work = format!("echo {topic} >> {}; sleep 600", notes.path().display());
+        command.args([
+            "claim",
+            topic,
+            "--server",
+            &servers.join(","),
+            "--run",
+            &work,
+        ]);
+        leaders.push(Program::start(command)?);
+    }
+    let count_starts =
+        || std::fs::read_to_string(notes.path()).map_or(0, |text| text.lines().count());
+    wait_until("both leaders run", async || count_starts() == 2).await;
+    let holders = async || -> Result<Vec<Value>> {
+        let client = cluster.node(1)?.connect().await?;
+        let list: Value =
+            serde_json::from_slice(&client.request("$TIDINGS.claims", "".into()).await?.payload)?;
+        let claims = list["claims"].as_array().context("no list")?;
+        Ok(claims
+            .iter()
+            .map(|claim| claim["holder"]["fence"].clone())
+            .collect())
+    };
+    wait_until("n1 knows both", async || {
+        holders()
+            .await
+            .is_ok_and(|all| all.len() == 2 && all.iter().all(Value::is_u64))
+    })
+    .await;
+    let fences = holders().await?;
+    for node in ["n1", "n2", "n3"] {
+        cluster.stop(node)?;
+        cluster.start_as(node, binary())?;
+        cluster.wait_agreed(&cluster.all()).await?;
+        wait_until("the claims keep their numbers", async || {
+            holders().await.is_ok_and(|all| all == fences)
+        })
+        .await;
+    }
+    ensure!(count_starts() == 2);
+    drop(leaders);
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn claim_passes_to_a_node_of_the_previous_release() -> Result<()> {
     let cluster = Cluster::up(3)?;
     cluster.stop("n3")?;
@@ -148,9 +243,9 @@ async fn claim_passes_to_a_node_of_the_previous_release() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn folder_and_file_wait_for_each_other_and_the_older_stays_after_a_partition() -> Result<()> {
     let cluster = Cluster::up(3)?;
-    let mut file = Claim::at(&cluster, 3, "file.src/cart.py").await?;
+    let mut file = Claim::at(&cluster, 3, "min_nodes=1.file.src/cart.py").await?;
     file.held().await?;
-    let mut folder = Claim::at(&cluster, 1, "file.src").await?;
+    let mut folder = Claim::at(&cluster, 1, "min_nodes=1.file.src").await?;
     folder.0.stays_empty(QUIET).await?;
 
     cluster.partition(&["n3"])?;

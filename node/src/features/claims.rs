@@ -4,7 +4,7 @@
 //! name, and in which order. The first in line becomes the holder once all live peers have confirmed that
 //! they know its ticket and have none before it. The [arbiter] decides this without I/O, the [service]
 //! connects it with sessions, and the [task] connects it with peers. A ticket also competes with those for
-//! overlapping [paths].
+//! overlapping [paths]. By default, its node also needs a lease from a [majority].
 //!
 //! Only a bound on the [numbers] is stored on disk, and no message is routed: the holder's session makes an ordinary
 //! subscription. `docs/claim-protocol.md` explains why the rules are safe.
@@ -14,6 +14,7 @@ pub(crate) mod error;
 mod leases;
 mod lines;
 pub(crate) mod listing;
+mod majority;
 mod numbers;
 pub(crate) mod options;
 mod paths;

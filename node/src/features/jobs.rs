@@ -39,7 +39,6 @@ pub(crate) mod schedule;
 mod scheduler;
 mod seal;
 pub(crate) mod service;
-mod sides;
 mod stall;
 pub(crate) mod stats;
 mod status;

@@ -61,6 +61,7 @@ impl Operation {
         WATCH_DRAIN,
         DRAIN,
         FORCE_RELEASE,
+        GIVE_UP_VOTERS,
         REVOKE,
         PUBLIC,
     ];
@@ -353,6 +354,7 @@ const SEE_CLUSTER: Operation = Operation {
         "GET /v1/agents",
         "GET /v1/topics",
         "GET /v1/claims",
+        "GET /v1/voters",
         "GET /v1/topics/{topic}",
         "GET /v1/topics/{topic}/explain",
         "GET /v1/overview",
@@ -408,6 +410,11 @@ const DRAIN: Operation = Operation {
 const FORCE_RELEASE: Operation = Operation {
     http: &["POST /v1/topics/{topic}/claims/release"],
     ..Operation::new("Force the release of a claim", &[&[Operate], &[ViewScope]])
+};
+
+const GIVE_UP_VOTERS: Operation = Operation {
+    http: &["POST /v1/voters/give-up-missing"],
+    ..Operation::new("Give up the missing voters", &[&[Operate]])
 };
 
 const REVOKE: Operation = Operation {

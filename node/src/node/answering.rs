@@ -19,6 +19,8 @@ use crate::features::claims::wire::{ClaimQuery, ReleaseQuery};
 use crate::features::everywhere::barriers::ChangeQuery;
 use crate::features::explanation::TopicQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
+use crate::features::quorum::lessees::Work;
+use crate::features::quorum::wire::QuorumQuestion;
 use crate::features::streams::serving::StreamQuestion;
 use crate::features::streams::wire::{FeedUpdates, StopQuery};
 use crate::session::Sessions;
@@ -144,6 +146,13 @@ impl OpenQuestions {
             return sessions
                 .claims
                 .receive((node, incarnation), query, answering);
+        } else if let Some(question) = QuorumQuestion::decode(&question) {
+            if question.is_for(Work::CLAIMS) {
+                sessions.claims.note_lessee(&node);
+            }
+            return sessions
+                .quorum
+                .receive((node, incarnation), question, answering);
         } else if let Some(query) = ReleaseQuery::decode(&question) {
             sessions.claims.force_release(&query).encode()
         } else if let Some(query) = Query::decode(&question) {

@@ -40,6 +40,7 @@ use crate::features::history::file::HistoryFile;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::{Service, ServiceSetup};
 use crate::features::kept::file::KeptFile;
+use crate::features::quorum::service::Quorum;
 use crate::features::streams::inbound_feeds::InboundFeeds;
 use crate::features::streams::local_streams::LocalStreams;
 use crate::features::streams::naming::Naming;
@@ -123,9 +124,11 @@ impl Node {
         let (broker, session_tasks) = Broker::new(name.clone(), credit_gate, window_bytes);
         let has_run_before = stored.run.follows_another || config.incarnation_min > 0;
         let changes = Changes::new(name.clone(), incarnation, has_run_before);
+        let (quorum, quorum_inputs) = Quorum::new(&name, identity.is_some());
+        let is_ephemeral = identity.as_ref().is_some_and(Identity::is_ephemeral);
         #[cfg(feature = "jobs")]
         let (jobs, job_inputs) = Service::new(
-            &broker,
+            (&broker, &quorum),
             budget.account().accounts(),
             setup.jobs,
             disk.clone(),
@@ -149,7 +152,7 @@ impl Node {
         // Without a data directory, a node with a certificate must assume that it has had peers.
         let has_peers = !stored.peers.is_empty() || config.data_dir.is_none() && identity.is_some();
         let load_history = |disk| HistoryFile::load(&features.histories, disk, has_peers);
-        let history_file = OptionFuture::from(disk.map(load_history)).await;
+        let history_file = OptionFuture::from(disk.clone().map(load_history)).await;
 
         // The links and the membership. If either fails, the guard ends the tasks that were started.
         #[expect(
@@ -192,6 +195,7 @@ impl Node {
         let claims = Arc::new(Claims::new(
             name.clone(),
             membership.clone(),
+            Arc::clone(&quorum),
             clock.clone(),
             bound,
         ));
@@ -205,6 +209,7 @@ impl Node {
                 config.links.hold.get(),
             ),
             claims,
+            quorum,
             broker,
             features,
             membership,
@@ -267,6 +272,7 @@ impl Node {
             });
         }
         node.spawn_tasks(stored, queues);
+        node.spawn_quorum(quorum_inputs, is_ephemeral, disk);
         Ok(node)
     }
 }

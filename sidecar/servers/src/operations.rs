@@ -14,6 +14,7 @@ pub(crate) mod definition;
 pub(crate) mod history;
 pub mod jobs;
 mod payload;
+mod voters;
 
 use std::sync::LazyLock;
 
@@ -27,6 +28,7 @@ pub(crate) static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
         cluster::definitions(),
         history::definitions(),
         jobs::definitions(),
+        voters::definitions(),
     ];
     all.into_iter().flatten().collect()
 });

@@ -13,4 +13,5 @@ pub(super) mod ready;
 pub(super) mod revoke;
 pub(super) mod top;
 pub(super) mod topics;
+pub(super) mod voters;
 pub(super) mod watch;

@@ -57,5 +57,6 @@ const OTHER_DATA: &[&str] = &[
     "holders.json",
     "jobs.repairing",
     "jobs.reserve",
+    "vote",
 ];
 const OTHER_PREFIXES: &[&str] = &["jobs.damaged-", "key-set-"];

@@ -109,10 +109,11 @@ impl SimDisk {
         }
     }
 
-    /// Takes a snapshot of all files.
+    /// Takes a snapshot of all files but the vote, as `tidings backup` does.
     pub fn back_up(&self) {
         let state = &mut *self.state.lock();
         state.backup = state.files.clone();
+        state.backup.remove(VOTE_FILE);
     }
 
     /// Replaces the files with those of the last snapshot, or with none.
@@ -274,6 +275,8 @@ impl DiskFile for OpenFile {
     }
 }
 
+/// The file in which a node remembers the voters.
+pub(crate) const VOTE_FILE: &str = "vote";
 /// The file with which a node sets space aside. Nobody reads it, so its content is not kept.
 const RESERVE_FILE: &str = "jobs.reserve";
 /// The longest delay before the work on a disk, and again after it.

@@ -64,6 +64,16 @@ pub enum TraceEvent {
         /// Whether it is frozen now.
         frozen: bool,
     },
+    /// A node reports that it reaches no majority of the voters.
+    NoMajority {
+        /// Its host.
+        host: usize,
+    },
+    /// A host is about to start a node that lacks the vote of the earlier one.
+    VoteLost {
+        /// The host.
+        host: usize,
+    },
     /// An agent, a server or another client has opened a session.
     Opened {
         /// The session.

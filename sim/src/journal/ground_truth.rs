@@ -8,6 +8,7 @@ use tidings::{MemberId, Metadata, Pattern, Scope, Topic};
 use crate::journal::absences::{Absences, Run};
 use crate::journal::event::{Phase, SessionNumber, TraceEvent};
 use crate::journal::job_event::JobTruth;
+use crate::plan::SEEDS;
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{Reach, RequestResult};
 
@@ -23,6 +24,10 @@ pub struct GroundTruth {
     pub(crate) by_topic: BTreeMap<Option<Topic>, BTreeSet<(SessionNumber, MemberId)>>,
     /// All accepted messages, by publisher and number.
     pub messages: BTreeMap<(SessionNumber, u64), AcceptedMessage>,
+    /// The last time at which some node reported that it has no majority.
+    pub majority_from: Duration,
+    /// The hosts that have lost their votes.
+    pub lost_votes: BTreeSet<usize>,
     /// The present phase.
     pub phase: Phase,
     /// The number of times that a node declared a live one dead.
@@ -176,6 +181,8 @@ impl GroundTruth {
             sessions: Vec::new(),
             by_topic: BTreeMap::new(),
             messages: BTreeMap::new(),
+            majority_from: Duration::ZERO,
+            lost_votes: BTreeSet::new(),
             phase: Phase::Boot,
             false_deaths: 0,
             false_deaths_uncut: 0,
@@ -274,6 +281,12 @@ impl GroundTruth {
         }
     }
 
+    /// Returns whether a side of a partition may have taken itself for a new cluster. That needs all seeds on it, and
+    /// none of them may remember the voters.
+    pub fn may_have_two_majorities(&self) -> bool {
+        (0..SEEDS).all(|seed| self.lost_votes.contains(&seed))
+    }
+
     /// Applies an event.
     pub fn apply(&mut self, event: &TraceEvent) {
         self.step += 1;
@@ -291,6 +304,8 @@ impl GroundTruth {
                     ..HostState::default()
                 };
             }
+            TraceEvent::NoMajority { .. } => self.majority_from = self.at,
+            TraceEvent::VoteLost { host } => _ = self.lost_votes.insert(*host),
             TraceEvent::Frozen { host, frozen } => {
                 self.hosts[*host].frozen = *frozen;
                 self.hosts[*host].was_frozen = true;

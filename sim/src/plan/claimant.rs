@@ -19,7 +19,7 @@ pub struct ClaimantPlan {
     pub topic: String,
     /// The TTL, in milliseconds. Default 1,000.
     pub ttl_ms: u64,
-    /// The number of nodes that must reach each other. Default 1.
+    /// The option of that name. Default 0, which needs a majority of the voters.
     pub min_nodes: usize,
     /// Whether it waits as a standby. Default true.
     pub waits: bool,
@@ -59,7 +59,7 @@ impl Default for ClaimantPlan {
             host: 0,
             topic: "leader".into(),
             ttl_ms: 1_000,
-            min_nodes: 1,
+            min_nodes: 0,
             waits: true,
             is_remote: false,
             times: 1,
@@ -76,6 +76,11 @@ impl ClaimantPlan {
     /// Returns the TTL.
     pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms)
+    }
+
+    /// Returns whether its claims need a majority of the voters.
+    pub fn needs_majority(&self) -> bool {
+        self.min_nodes != 1
     }
 
     /// Returns the options of its claims, or none if the fields are not valid.

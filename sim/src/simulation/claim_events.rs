@@ -1,6 +1,7 @@
 //! Applies the events of a plan that concern claims.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -8,6 +9,9 @@ use crate::clients::claims::{self, Claimant, REPLY_WAIT};
 use crate::plan::claimant::ClaimantPlan;
 use crate::simulation::Simulation;
 use crate::task_group::TaskGroup;
+
+/// The time in which all nodes of a healed cluster hear of new voters.
+const MAJORITY_WAIT: Duration = Duration::from_secs(3);
 
 impl Simulation {
     pub(super) fn add_claimant(&mut self, plan: &ClaimantPlan) {
@@ -40,6 +44,24 @@ impl Simulation {
             journal: self.env.journal.clone(),
             closing: self.claimants.closing.clone(),
         }
+    }
+
+    /// Checks that all nodes have a majority. If hosts are down for good, an operator may first give them up.
+    pub(super) async fn restore_majority(&mut self) {
+        let instances = self.hosts.iter().filter_map(|host| host.instance());
+        let nodes: Vec<_> = instances.map(|instance| instance.node.clone()).collect();
+        if let Some(first) = nodes.first().filter(|_| nodes.len() < self.hosts.len())
+            && !first.voters().has_majority
+        {
+            first.give_up_missing_voters().await;
+        }
+        self.wait_until_right(MAJORITY_WAIT, "majority", |simulation| {
+            simulation.hosts.iter().find_map(|host| {
+                let problem = host.instance()?.node.voters().problem()?;
+                Some(format!("on host {}, {problem}", host.number))
+            })
+        })
+        .await;
     }
 
     pub(super) fn ask_holder(&self, host: usize, topic: &str) {

@@ -8,9 +8,11 @@
 //! - The same holds for the tickets of other agents in the lines of overlapping names, as if they were in its line.
 //! - The ticket of a holder stays until the holder has released it, or its TTL has passed without a renewal, or a
 //!   ticket that resumes the claim has taken its place.
+//! - A claim that needs a majority is granted and held only while this node's lease allows that.
 //! - A claim is resumed only while some node has its earlier ticket, and none knows of a later holder.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::{Incarnation, NodeId, NodeRun};
@@ -20,12 +22,15 @@ use tokio::time::Instant;
 use super::error::ClaimError;
 use super::leases::{ClaimKey, Leases, NO_SESSION, Renewer};
 use super::lines::{Entry, LINE_MAX, Lines, Origin};
+use super::majority::{Grant, memory_for};
 use super::numbers::Numbers;
 use super::options::ClaimOptions;
-use super::polls::{Outcome, Polls, may_vote, memory_for};
+use super::polls::{Outcome, Polls};
 use super::ticket::{Claimant, Name, Terms, Ticket};
 use super::wait::{ClaimWait, WaitCode};
 use super::wire::{ClaimReply, Run, VERDICTS_BYTES_MAX, Verdict};
+use crate::features::quorum::lease::{FRESH, Lease, Obstacle};
+use crate::features::quorum::lessees::LEASE;
 use crate::features::resume_key::EXCLUSIVE_WAIT;
 
 #[derive(Debug)]
@@ -41,10 +46,15 @@ pub(super) struct Arbiter {
     claims: BTreeMap<ClaimKey, LocalClaim>,
     leases: Leases,
     pub(super) polls: Polls,
-    /// The held claims that need a quorum, by their `min_nodes`.
+    lease: Arc<Lease>,
+    /// Tells the caller to keep the lease for a while.
+    pub(super) wants_lease: bool,
+    /// The held claims that need a majority, by their `min_nodes`.
     with_quorum: BTreeSet<(usize, ClaimKey)>,
+    /// The names whose first local claimants wait only for the lease.
+    awaiting_lease: BTreeSet<Name>,
     next_heartbeat: Instant,
-    /// When this node last answered each live peer.
+    /// When this node last answered each live peer about its tickets or its lease.
     answered_at: BTreeMap<NodeId, Instant>,
     /// When to review a name: at once after a change, and later for a retry or an orphan.
     reviews: BTreeSet<(Instant, Name)>,
@@ -67,6 +77,8 @@ struct LocalClaim {
     poll: u64,
     /// Whether its last poll has found a rival on a node that this one cannot ask.
     has_unreachable_rival: bool,
+    /// Since when it has waited only for the lease.
+    awaits_lease_since: Option<Instant>,
     /// Set once its holder has been told that the claim is lost.
     withdraw_at: Option<Instant>,
     /// Whether the claim was lost for a reason other than the end of its session. Such a claim cannot be resumed.
@@ -98,7 +110,10 @@ impl Arbiter {
             claims: BTreeMap::new(),
             leases: Leases::default(),
             polls: Polls::default(),
+            lease: Arc::default(),
+            wants_lease: false,
             with_quorum: BTreeSet::new(),
+            awaiting_lease: BTreeSet::new(),
             next_heartbeat: now,
             answered_at: BTreeMap::new(),
             reviews: BTreeSet::new(),
@@ -109,7 +124,7 @@ impl Arbiter {
         }
     }
 
-    /// Sets the time, and ends the claims whose TTL or quorum has run out.
+    /// Sets the time, and ends the claims whose TTL or majority has run out.
     pub(super) fn advance(&mut self, now: Instant, unix: Duration) {
         self.now = now;
         self.unix = unix;
@@ -117,10 +132,14 @@ impl Arbiter {
         while let Some(key) = self.leases.first_expired(now) {
             self.revoke(key, ClaimError::Expired);
         }
-        while let Some(&(min, key)) = self.with_quorum.last()
-            && self.polls.quorum_end(min) <= Some(now)
-        {
-            self.revoke(key, ClaimError::TooFewNodes { min });
+        while let Some(&(min, key)) = self.with_quorum.last() {
+            if self.lease.end(now) <= now {
+                self.revoke(key, ClaimError::NoMajority);
+            } else if min > 1 && self.polls.count_asked() + 1 < min {
+                self.revoke(key, ClaimError::TooFewNodes { min });
+            } else {
+                break;
+            }
         }
         while let Some(&(_, key)) = self.withdrawals.first().filter(|(at, _)| *at <= now) {
             self.release(key);
@@ -128,9 +147,22 @@ impl Arbiter {
         self.leases.renew(Renewer::Node, now);
     }
 
+    pub(super) fn set_lease(&mut self, lease: Arc<Lease>) {
+        self.lease = lease;
+        self.review_awaiting_lease();
+    }
+
+    fn review_awaiting_lease(&mut self) {
+        let names = std::mem::take(&mut self.awaiting_lease).into_iter();
+        self.reviews.extend(names.map(|name| (self.now, name)));
+    }
+
+    fn needs_lease(&self) -> bool {
+        !self.with_quorum.is_empty() || !self.awaiting_lease.is_empty()
+    }
+
     /// Returns when there is more to do, unless something else happens before.
     pub(super) fn next_deadline(&self, may_review: bool) -> Option<Instant> {
-        let largest_quorum = self.with_quorum.last().map(|(min, _)| *min);
         let has_standbys = !self.unexplained.is_empty() || !may_review && !self.reviews.is_empty();
         let deadlines = [
             self.leases.next_deadline(),
@@ -140,8 +172,8 @@ impl Arbiter {
                 .map(|(at, _)| *at)
                 .filter(|_| may_review),
             self.withdrawals.first().map(|(at, _)| *at),
-            largest_quorum.and_then(|min| self.polls.quorum_end(min)),
-            largest_quorum.map(|_| self.next_heartbeat),
+            self.with_quorum.first().map(|_| self.lease.end(self.now)),
+            self.needs_lease().then_some(self.next_heartbeat),
             has_standbys.then_some(self.next_explanation),
         ];
         deadlines.into_iter().flatten().min()
@@ -212,6 +244,7 @@ impl Arbiter {
             renewer,
             poll: 0,
             has_unreachable_rival: false,
+            awaits_lease_since: None,
             withdraw_at: None,
             is_forfeited: false,
         };
@@ -338,6 +371,13 @@ impl Arbiter {
         claims.any(|((session, _), claim)| *session != NO_SESSION && claim.terms.mark.is_none())
     }
 
+    /// Whether claims that need a majority may go on without this node, and only its peers know which.
+    pub(super) fn leaves_holders(&self) -> bool {
+        let mut claims = self.claims.values();
+        self.polls.has_peers()
+            && claims.any(|claim| claim.terms.needs_quorum() && claim.terms.fence.is_some())
+    }
+
     /// Returns a version that changes whenever the result of [`tickets_to_store`](Self::tickets_to_store) changes.
     pub(super) fn stored_version(&self) -> Option<u64> {
         (!self.polls.has_peers()).then_some(self.lines.resumable_changes)
@@ -405,27 +445,30 @@ impl Arbiter {
         self.restart_polls();
     }
 
-    pub(super) fn peer_down(&mut self, run: &Run) {
+    /// Records that this node may have extended the lease of a peer.
+    pub(super) fn note_answer(&mut self, node: &NodeId) {
+        self.answered_at.insert(node.clone(), self.now);
+    }
+
+    pub(super) fn peer_down(&mut self, run: &Run, has_left: bool) {
         let now = self.now;
-        let answered_at = self.answered_at.remove(&run.0).unwrap_or(now);
-        let end_of = |terms: &Terms| match terms.needs_quorum() {
-            true => (now + terms.ttl()).max(answered_at + memory_for(terms)),
-            false => now + terms.ttl(),
+        let answered_at = self.answered_at.remove(&run.0).filter(|_| !has_left);
+        let end_of = |terms: &Terms, is_behind_holder: bool| {
+            // A standby behind a live holder can get the claim only with a lease, or in a partition.
+            let end = now + terms.ttl() * u32::from(!is_behind_holder);
+            let leased = answered_at.filter(|_| terms.needs_quorum());
+            leased.map_or(end, |at| end.max(at + memory_for(terms)))
         };
-        for (end, name) in self.lines.orphan(run, now, end_of) {
+        for (end, name) in self.lines.orphan(run, end_of) {
             self.drop_replaced(&name);
             self.reviews.insert((end, name));
         }
         self.polls.remove_peer(&run.0);
         self.restart_polls();
-    }
-
-    /// Records that a peer which is down has announced its departure.
-    pub(super) fn peer_left(&mut self, node: &NodeId) {
-        let names = self
-            .lines
-            .remove_orphans(node, |name, _| name.is_for_nodes());
-        self.review_soon(names);
+        if has_left {
+            let names = (self.lines).remove_orphans(&run.0, |name, _| name.is_for_nodes());
+            self.review_soon(names);
+        }
     }
 
     /// Adds or updates the ticket of a live peer.
@@ -478,7 +521,7 @@ impl Arbiter {
 
     /// Judges the tickets of a live peer.
     pub(super) fn answer(&mut self, asker: &Run, tickets: &[(Name, MemberId)]) -> ClaimReply {
-        self.answered_at.insert(asker.0.clone(), self.now);
+        self.note_answer(&asker.0);
         let mut bytes = 0;
         let verdicts = tickets
             .iter()
@@ -566,12 +609,10 @@ impl Arbiter {
                 self.review(name);
             }
         }
-        if !self.with_quorum.is_empty() {
-            self.polls.extend_quorums();
-            if self.next_heartbeat <= now {
-                self.next_heartbeat = now + HEARTBEAT;
-                self.polls.ask_all();
-            }
+        if self.needs_lease() && self.next_heartbeat <= now {
+            self.next_heartbeat = now + HEARTBEAT;
+            self.wants_lease = true;
+            self.review_awaiting_lease();
         }
     }
 
@@ -626,12 +667,7 @@ impl Arbiter {
     fn find_wait(&self, key: ClaimKey, ticket: &Ticket, may_review: bool) -> Option<ClaimWait> {
         let claim = &self.claims[&key];
         let min = claim.terms.min_nodes;
-        let mut uptimes: Vec<_> = self.polls.uptimes(self.now).collect();
-        uptimes.push(self.now - self.started);
-        uptimes.sort_unstable();
-        let last_needed = uptimes.iter().nth_back(min - 1).filter(|_| min > 1);
-        let until_vote =
-            last_needed.and_then(|uptime| memory_for(&claim.terms).checked_sub(*uptime));
+        let obstacle = claim.awaits_lease_since.and(self.check_lease(ticket).err());
         let orphan_end = self
             .competitors(key, ticket)
             .filter_map(Entry::orphan_end)
@@ -640,14 +676,19 @@ impl Arbiter {
             (WaitCode::Starting, None)
         } else if let Some(end) = orphan_end {
             (WaitCode::HolderDown, Some(end - self.now))
-        } else if self.polls.voters() + 1 < min {
+        } else if self.polls.count_asked() + 1 < min {
             (WaitCode::TooFewNodes, None)
-        } else if until_vote.is_some() {
-            (WaitCode::NewNodes, until_vote)
         } else if self.polls.has_silent_peer(self.now, EXPLANATION_DELAY) {
             (WaitCode::SilentNode, None)
         } else if claim.has_unreachable_rival {
             (WaitCode::UnreachableRival, None)
+        } else if let Some(obstacle) = obstacle {
+            match obstacle {
+                Obstacle::NoMajority => (WaitCode::NoMajority, None),
+                Obstacle::UnaskedNode => (WaitCode::SilentNode, None),
+                Obstacle::UnreachableRival => (WaitCode::UnreachableRival, None),
+                Obstacle::UnknownWork(end) => (WaitCode::HolderDown, Some(end - self.now)),
+            }
         } else {
             return None;
         };
@@ -677,11 +718,12 @@ impl Arbiter {
                 self.review_standby(key, &name, &ticket)
             }
         };
-        if !matches!(step, Step::AwaitPoll) {
+        if !matches!(step, Step::AwaitPoll | Step::AwaitLease) {
             self.polls.end(self.claims[&key].poll);
         }
         match step {
             Step::AwaitPoll | Step::AwaitLine => {}
+            Step::AwaitLease => _ = self.awaiting_lease.insert(name),
             Step::Retry(pause) => {
                 // Retries are aligned, so that several of them for one name become a single one.
                 let passed = (now - self.started).as_nanos() % pause.as_nanos();
@@ -721,16 +763,17 @@ impl Arbiter {
         }
         let blocker = blocker.map(|blocker| blocker.ticket.claimant());
         let min = ticket.terms.min_nodes;
-        if self.polls.voters() + 1 < min {
+        if self.polls.count_asked() + 1 < min {
             return unless_waiting(Step::Retry(HEARTBEAT), ClaimError::TooFewNodes { min });
         }
-        let own_vote = usize::from(may_vote(&ticket.terms, self.now - self.started));
+        // The voters renew the lease while the peers answer the poll.
+        self.wants_lease |= ticket.terms.needs_quorum() && blocker.is_none();
         match self.poll(key, name, ticket) {
             None => Step::AwaitPoll,
-            Some(Outcome::Agreed { votes, .. }) if min > 1 && votes + own_vote < min => {
-                unless_waiting(Step::Retry(HEARTBEAT), ClaimError::TooFewNodes { min })
-            }
             Some(Outcome::Agreed { .. }) if blocker.is_none() => {
+                if let Some(step) = self.await_lease(key, ticket) {
+                    return step;
+                }
                 let misses_node = self.misses_node || self.polls.skips_peer();
                 let fence = self.numbers.next_fence(misses_node);
                 fence.map_or(Step::AwaitPoll, Step::Grant)
@@ -744,6 +787,37 @@ impl Arbiter {
             // The line here lacks a change that is on its way.
             Some(_) => Step::Retry(CHANGE_WAIT),
         }
+    }
+
+    fn check_lease(&self, ticket: &Ticket) -> Result<(), Obstacle> {
+        match (ticket.terms.needs_quorum(), ticket.terms.resumes) {
+            (false, _) => Ok(()),
+            (true, None) => self.lease.may_begin(&self.grant_of(ticket), self.now),
+            // The earlier ticket has kept rivals away until now.
+            (true, Some(_)) => self.lease.may_take_over(&self.grant_of(ticket), self.now),
+        }
+    }
+
+    fn grant_of<'a>(&'a self, ticket: &'a Ticket) -> Grant<'a> {
+        Grant {
+            node: &self.node,
+            polls: &self.polls,
+            terms: &ticket.terms,
+        }
+    }
+
+    /// Returns the next step of a claimant that all peers agree with, unless the lease allows its grant.
+    fn await_lease(&mut self, key: ClaimKey, ticket: &Ticket) -> Option<Step> {
+        let obstacle = self.check_lease(ticket).err()?;
+        let claim = self.claims.get_mut(&key)?;
+        let since = *claim.awaits_lease_since.get_or_insert(self.now);
+        let may_wait =
+            claim.waits || ticket.terms.resumes.is_some() || self.now < since + LEASE_WAIT;
+        Some(match obstacle {
+            _ if may_wait => Step::AwaitLease,
+            Obstacle::NoMajority => Step::Revoke(ClaimError::NoMajority),
+            _ => Step::Revoke(ClaimError::Uncertain),
+        })
     }
 
     /// Reviews a claimant that does not wait, and refuses it once the overlapping rival is certain to be a holder, or
@@ -782,13 +856,15 @@ impl Arbiter {
         if let Verdict::Behind(_) = own_verdict {
             return Step::Revoke(ClaimError::Expired);
         }
-        // Any majority will do, however new its nodes are, because the earlier ticket has kept rivals away until now.
-        if self.polls.voters() + 1 < ticket.terms.min_nodes {
+        if self.polls.count_asked() + 1 < ticket.terms.min_nodes {
             return Step::Retry(HEARTBEAT);
         }
+        self.wants_lease |= ticket.terms.needs_quorum();
         match (self.poll(key, name, ticket), ticket.terms.fence) {
             (None, _) => Step::AwaitPoll,
-            (Some(Outcome::Agreed { .. }), Some(fence)) => Step::Grant(fence),
+            (Some(Outcome::Agreed { .. }), Some(fence)) => {
+                self.await_lease(key, ticket).unwrap_or(Step::Grant(fence))
+            }
             (Some(Outcome::Agreed { is_vouched, .. }), None)
                 if is_vouched || own_verdict == Verdict::Vouched =>
             {
@@ -854,11 +930,16 @@ impl Arbiter {
 
     /// Returns the outcome of the claim's poll, and begins one if there is none.
     fn poll(&mut self, key: ClaimKey, name: &Name, ticket: &Ticket) -> Option<Outcome> {
+        // A peer may have dropped the ticket since its answer, or have learnt of a rival that is absent now.
+        let has_rivals = !self.lease.absent(&self.grant_of(ticket)).is_empty();
+        let age_max = if has_rivals { FRESH } else { LEASE };
         let claim = self.claims.get_mut(&key)?;
         if !self.polls.is_open(claim.poll) {
             claim.poll = self.polls.begin(name, ticket, self.now);
         }
-        let outcome = self.polls.outcome(claim.poll, self.now)?;
+        let outcome = self
+            .polls
+            .outcome(claim.poll, |began| self.now >= began + age_max)?;
         claim.has_unreachable_rival = outcome == Outcome::UnreachableRival;
         Some(outcome)
     }
@@ -922,6 +1003,8 @@ enum Step {
     AwaitLine,
     /// Keeps the poll, until it has an outcome and the fencing number is below the stored bound.
     AwaitPoll,
+    /// Keeps the poll, until the lease changes.
+    AwaitLease,
     Retry(Duration),
     /// The ticket of a resumption takes the place of the claim's earlier ticket.
     Replace,
@@ -929,7 +1012,9 @@ enum Step {
     Revoke(ClaimError),
 }
 
-/// How often a node confirms its quorum, or looks for one.
+/// How long a claimant that does not wait gives the voters to answer. The lease of a crashed node goes stale within it.
+const LEASE_WAIT: Duration = Duration::from_secs(3);
+/// How often a node says that it still wants its lease, or looks for enough nodes.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// The pause before a poll is repeated because a peer's ticket has not arrived. A short-lived ticket may never show.
 const CHANGE_WAIT: Duration = Duration::from_millis(20);

@@ -1,5 +1,6 @@
 use super::ticket::Claimant;
 use crate::core::access::permissions::Denied;
+use crate::features::quorum::listing::GIVE_UP;
 
 /// Why a session does not get a claim, or has lost it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,10 +16,16 @@ pub enum ClaimError {
     /// The claimant or its node was frozen for longer than the TTL.
     #[error("the claim was not renewed within its TTL")]
     Expired,
-    /// Fewer than `min_nodes` nodes answer.
+    /// The node does not reach a majority of the cluster's voters.
     #[error(
-        "the claim needs {min} nodes that reach each other, and fewer answer; a node counts once it has run for the TTL and 5 s"
+        "the claim needs a majority of the cluster's voters, and this node reaches too few; {GIVE_UP}"
     )]
+    NoMajority,
+    /// A node that has just gone missing may have a holder, and this one does not wait.
+    #[error("a node that cannot be reached may hold the claim; try again in a few seconds")]
+    Uncertain,
+    /// Fewer than `min_nodes` nodes answer.
+    #[error("the claim needs {min} nodes that reach each other, and fewer answer")]
     TooFewNodes {
         /// The required number.
         min: usize,
@@ -50,7 +57,7 @@ impl ClaimError {
             Self::Taken(_) => "taken",
             Self::Superseded(_) => "superseded",
             Self::Expired => "expired",
-            Self::TooFewNodes { .. } => "too_few_nodes",
+            Self::NoMajority | Self::Uncertain | Self::TooFewNodes { .. } => "too_few_nodes",
             Self::Forced => "forced",
             Self::Draining => "draining",
             Self::Denied(_) => "denied",

@@ -208,11 +208,11 @@ impl Lines {
     }
 
     /// Turns the tickets of a peer that has gone down into orphans. Returns their names, and when they end.
+    /// `end_of` is told whether a ticket is a standby behind a live holder.
     pub(super) fn orphan(
         &mut self,
         run: &Run,
-        now: Instant,
-        end_of: impl Fn(&Terms) -> Instant,
+        end_of: impl Fn(&Terms, bool) -> Instant,
     ) -> Vec<(Instant, Name)> {
         let mut ends = Vec::new();
         for (name, line) in &mut self.by_name {
@@ -220,11 +220,8 @@ impl Lines {
                 first.ticket.terms.fence.is_some() && !first.is_orphan() && !first.is_from(run)
             });
             for entry in line.iter_mut().filter(|entry| entry.is_from(run)) {
-                // A standby behind a live holder can get the claim only in a partition.
                 let terms = &entry.ticket.terms;
-                let is_harmless =
-                    is_held_elsewhere && terms.fence.is_none() && !terms.needs_quorum();
-                let end = if is_harmless { now } else { end_of(terms) };
+                let end = end_of(terms, is_held_elsewhere && terms.fence.is_none());
                 entry.origin = Origin::Orphan(run.1, end);
                 ends.push((end, name.clone()));
             }

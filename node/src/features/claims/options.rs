@@ -14,10 +14,10 @@ pub struct ClaimOptions {
     /// this long after the holder's node has gone down, so choose little more than the longest pause
     /// that the holder should survive.
     pub ttl: ClaimTtl,
-    /// The number of nodes, including this one, that must reach each other while the claim is held.
-    /// Default 1, so each side of a partition may have a holder. With a majority of the cluster, there
-    /// are never two holders. `ttl` is then at most a minute.
-    pub min_nodes: Count<1, 1_024>,
+    /// Default 0: the claim needs a majority of the cluster's [voters](crate::Node::voters), so it has one holder even
+    /// in a partition. Choose 1 if two holders are better than none, because each side may then have one. A greater
+    /// number needs the majority, and also so many live nodes.
+    pub min_nodes: Count<0, 1_024>,
     /// Whether to wait as a standby if the claim is taken. Default true.
     pub waits: bool,
     /// Whether the session has to [renew](crate::Session::renew_claims) the claim within each `ttl`.

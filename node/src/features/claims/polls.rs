@@ -1,7 +1,6 @@
 //! Collects the verdicts of all live peers on this node's tickets.
 //!
-//! A peer has one open question at most, which covers all polls that have begun since the last one. Each
-//! answer also confirms that the peer knows this node's tickets, which keeps up the quorum of held claims.
+//! A peer has one open question at most, which covers all polls that have begun since the last one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,8 +20,6 @@ pub(super) struct Polls {
     /// At most one poll for each local claim, by number.
     open: BTreeMap<u64, Poll>,
     last_number: u64,
-    /// At index `n`, the latest time at which `n + 1` peers are known to have had this node's tickets.
-    confirmed_at: Vec<Instant>,
 }
 
 #[derive(Debug)]
@@ -32,10 +29,6 @@ struct Peer {
     answered: u64,
     /// When its open question was sent, and the polls in it.
     question: Option<(Instant, Vec<u64>)>,
-    /// When the last question that it has answered was sent.
-    confirmed_at: Option<Instant>,
-    /// The peer's uptime at its last answer.
-    uptime: Duration,
     /// Whether it gets a question even without polls.
     is_due: bool,
     /// Since when it has had no link, and when to try again.
@@ -51,17 +44,14 @@ struct Poll {
     terms: Terms,
     began: Instant,
     awaited: usize,
-    /// The peers that have agreed, and that count towards a quorum.
-    votes: usize,
     is_vouched: bool,
     objection: Option<Outcome>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// No peer objects. `votes` peers count towards a quorum, and `is_vouched` says whether any has
-    /// vouched for a resumption.
-    Agreed { votes: usize, is_vouched: bool },
+    /// No peer objects. `is_vouched` says whether any has vouched for a resumption.
+    Agreed { is_vouched: bool },
     /// This ticket of this peer goes first.
     Behind(NodeId, MemberId),
     /// A node that this one cannot ask has a ticket too.
@@ -76,8 +66,6 @@ impl Polls {
             run,
             answered: 0,
             question: None,
-            confirmed_at: None,
-            uptime: Duration::ZERO,
             is_due,
             unlinked: None,
             is_skipped: false,
@@ -97,8 +85,14 @@ impl Polls {
         self.peers.get(node).is_some_and(|peer| peer.is_skipped)
     }
 
+    /// Whether a poll waits for this peer.
+    pub(super) fn asks(&self, (node, incarnation): &Run) -> bool {
+        let peer = self.peers.get(node);
+        peer.is_some_and(|peer| peer.run.incarnation == *incarnation && !peer.is_skipped)
+    }
+
     /// Returns the number of peers that a poll waits for.
-    pub(super) fn voters(&self) -> usize {
+    pub(super) fn count_asked(&self) -> usize {
         self.peers.values().filter(|peer| !peer.is_skipped).count()
     }
 
@@ -108,12 +102,6 @@ impl Polls {
 
     pub(super) fn skips_peer(&self) -> bool {
         self.peers.values().any(|peer| peer.is_skipped)
-    }
-
-    /// Returns for how long each voter has run, if it has answered.
-    pub(super) fn uptimes(&self, now: Instant) -> impl Iterator<Item = Duration> {
-        let voters = self.peers.values().filter(|peer| !peer.is_skipped);
-        voters.filter_map(move |peer| Some(peer.uptime + (now - peer.confirmed_at?)))
     }
 
     /// Whether a peer has owed an answer for this long.
@@ -132,8 +120,7 @@ impl Polls {
             id: ticket.id,
             terms: ticket.terms.clone(),
             began: now,
-            awaited: self.voters(),
-            votes: 0,
+            awaited: self.count_asked(),
             is_vouched: false,
             objection: None,
         };
@@ -157,18 +144,20 @@ impl Polls {
             .map(|poll| poll.name)
     }
 
-    /// Returns none while the poll goes on.
-    pub(super) fn outcome(&self, number: u64, now: Instant) -> Option<Outcome> {
+    /// Returns none while the poll goes on. For a claim that needs a majority, it is void once it `is_stale`.
+    pub(super) fn outcome(
+        &self,
+        number: u64,
+        is_stale: impl Fn(Instant) -> bool,
+    ) -> Option<Outcome> {
         let poll = self.open.get(&number)?;
         if poll.objection.is_some() || poll.awaited > 0 {
             return poll.objection.clone();
         }
-        let is_stale = poll.terms.needs_quorum() && now >= poll.began + QUORUM_POLL_MAX;
-        Some(if is_stale {
+        Some(if poll.terms.needs_quorum() && is_stale(poll.began) {
             Outcome::Void
         } else {
             Outcome::Agreed {
-                votes: poll.votes,
                 is_vouched: poll.is_vouched,
             }
         })
@@ -237,21 +226,18 @@ impl Polls {
         let Some(peer) = self.peers.get_mut(node) else {
             return Vec::new();
         };
-        let Some((sent_at, mut numbers)) = peer.question.take() else {
+        let Some((_, mut numbers)) = peer.question.take() else {
             return Vec::new();
         };
         numbers.truncate(reply.verdicts.len());
         peer.answered = numbers.last().copied().unwrap_or(peer.answered);
-        peer.confirmed_at = Some(sent_at);
-        let uptime = Duration::from_millis(reply.uptime_ms);
-        peer.uptime = uptime;
         peer.unlinked = None;
         if std::mem::take(&mut peer.is_skipped) {
             return self.end_all().collect();
         }
         let verdicts = numbers.into_iter().zip(reply.verdicts);
         verdicts
-            .filter_map(|(number, verdict)| self.count(number, node, uptime, verdict, lines))
+            .filter_map(|(number, verdict)| self.count(number, node, verdict, lines))
             .collect()
     }
 
@@ -260,7 +246,6 @@ impl Polls {
         &mut self,
         number: u64,
         node: &NodeId,
-        uptime: Duration,
         verdict: Verdict,
         lines: &Lines,
     ) -> Option<Name> {
@@ -282,8 +267,7 @@ impl Polls {
                 if poll.terms.fence.or(poll.terms.resumes).is_some()
                     || rivals.iter().all(is_heard) =>
             {
-                poll.awaited -= 1;
-                poll.votes += usize::from(may_vote(&poll.terms, uptime));
+                poll.awaited -= 1
             }
             Verdict::Clear(_) => poll.objection = Some(Outcome::UnreachableRival),
             Verdict::Behind(id) => poll.objection = Some(Outcome::Behind(node.clone(), id)),
@@ -292,47 +276,12 @@ impl Polls {
         (poll.awaited == 0 || poll.objection.is_some()).then(|| poll.name.clone())
     }
 
-    /// Lets the answers so far extend the quorums.
-    pub(super) fn extend_quorums(&mut self) {
-        let mut times: Vec<_> = self
-            .peers
-            .values()
-            .filter_map(|peer| peer.confirmed_at)
-            .collect();
-        times.sort_unstable();
-        for (index, at) in times.into_iter().rev().enumerate() {
-            match self.confirmed_at.get_mut(index) {
-                Some(known) => *known = at.max(*known),
-                None => self.confirmed_at.push(at),
-            }
-        }
-    }
-
-    /// Returns until when this node may hold claims that need so many nodes, which are at least two.
-    pub(super) fn quorum_end(&self, min_nodes: usize) -> Option<Instant> {
-        Some(*self.confirmed_at.get(min_nodes - 2)? + QUORUM_LEASE)
-    }
-
     pub(super) fn next_retry(&self) -> Option<Instant> {
         let idle = self.peers.values().filter(|peer| peer.question.is_none());
         idle.filter_map(|peer| Some(peer.unlinked?.1)).min()
     }
 }
 
-/// Returns for how long after an answer a node has to remember a ticket that needs a quorum. The answer
-/// extends the quorum, then the holder's TTL runs, and a rival's poll may have begun before that ends.
-pub(super) fn memory_for(terms: &Terms) -> Duration {
-    QUORUM_LEASE + terms.ttl() + QUORUM_POLL_MAX
-}
-
-/// Whether a node counts towards a quorum. A restart makes it forget the tickets that it has confirmed.
-pub(super) fn may_vote(terms: &Terms, uptime: Duration) -> bool {
-    uptime >= memory_for(terms)
-}
-
-/// How long the answer of a peer counts towards the quorum of held claims.
-const QUORUM_LEASE: Duration = Duration::from_secs(3);
-const QUORUM_POLL_MAX: Duration = Duration::from_secs(2);
 /// How long polls wait for a live peer without a link. A relay or a tunnel usually comes up sooner.
 const LINK_WAIT: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_millis(500);

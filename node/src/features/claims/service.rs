@@ -25,6 +25,8 @@ use super::wait::ClaimWait;
 use super::wire::{ClaimQuery, ReleaseQuery, ReleaseReply, Run};
 use crate::core::clock::Clock;
 use crate::core::routing::inbox_locations::is_inbox;
+use crate::features::quorum::lessees::Work;
+use crate::features::quorum::service::Quorum;
 
 /// The fencing number of a holder, none for a standby, or why the claim has ended.
 pub(crate) type Status = Result<Option<u64>, ClaimError>;
@@ -36,6 +38,7 @@ type Counted = Box<dyn Send>;
 
 pub(crate) struct Claims {
     pub(super) membership: Membership,
+    pub(super) quorum: Arc<Quorum>,
     clock: Clock,
     state: Mutex<State>,
     /// Set when this node or a peer first uses claims.
@@ -104,13 +107,16 @@ impl Claims {
     pub(crate) fn new(
         node: NodeId,
         membership: Membership,
+        quorum: Arc<Quorum>,
         clock: Clock,
         stored_bound: Option<u64>,
     ) -> Self {
-        let arbiter = Arbiter::new(node, Instant::now(), stored_bound);
+        let mut arbiter = Arbiter::new(node, Instant::now(), stored_bound);
+        arbiter.set_lease(quorum.lease());
         Self {
             wanted_bound: watch::Sender::new(arbiter.numbers.wanted_bound),
             membership,
+            quorum,
             clock,
             state: Mutex::new(State {
                 arbiter,
@@ -296,6 +302,16 @@ impl Claims {
         }
     }
 
+    /// Makes this node remember the tickets of a peer for as long as the lease that the peer asks for may protect them.
+    pub(crate) fn note_lessee(&self, node: &NodeId) {
+        let _ = self.is_used.set(());
+        self.step(|state| state.arbiter.note_answer(node));
+    }
+
+    pub(crate) fn leaves_holders(&self) -> bool {
+        self.step(|state| state.arbiter.leaves_holders())
+    }
+
     pub(crate) fn receive(&self, asker: Run, query: ClaimQuery, answering: Answering) {
         let _ = self.is_used.set(());
         self.change(|state| {
@@ -317,8 +333,12 @@ impl Claims {
     /// Runs a closure on the state at the present time, and then handles the arbiter's effects.
     pub(super) fn step<T>(&self, step: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
-        state.arbiter.advance(Instant::now(), self.clock.unix());
+        let now = Instant::now();
+        state.arbiter.advance(now, self.clock.unix());
         let result = step(&mut state);
+        if std::mem::take(&mut state.arbiter.wants_lease) {
+            self.quorum.want(Work::CLAIMS, now);
+        }
         let bound = state.arbiter.numbers.wanted_bound;
         self.wanted_bound
             .send_if_modified(|wanted| std::mem::replace(wanted, bound) != bound);
@@ -418,12 +438,6 @@ fn check(
     if options.resumes.is_some() && options.mark.is_none() {
         return Err(ClaimError::Invalid(
             "only an agent with a resume key can resume a claim",
-        ));
-    }
-    // A node counts towards a quorum only once it has run for longer than the TTL.
-    if options.min_nodes.get() > 1 && options.ttl.get() > Duration::from_mins(1) {
-        return Err(ClaimError::Invalid(
-            "a claim with min_nodes has a TTL of at most a minute",
         ));
     }
     name.line().ok_or(ClaimError::Invalid(

@@ -55,7 +55,13 @@ impl ClaimTask {
         let mut watch = self.start_watching().await;
         let mut joined = pin!(joined);
         let mut has_joined = joined.as_mut().now_or_never().is_some();
+        let mut leases = self.claims.quorum.leases();
+        leases.mark_changed();
         loop {
+            if leases.has_changed().is_ok_and(|has_changed| has_changed) {
+                let lease = Arc::clone(&leases.borrow_and_update());
+                self.claims.step(|state| state.arbiter.set_lease(lease));
+            }
             let events = watch.try_next();
             self.follow(events).await;
             self.answer(&watch.view());
@@ -74,6 +80,7 @@ impl ClaimTask {
                 Some((run, reply)) = self.questions.next() => self.receive(run, reply),
                 () = yield_now(), if is_busy => {}
                 () = self.claims.changed.notified(), if !is_busy => {}
+                Ok(()) = leases.changed(), if !is_busy => leases.mark_changed(),
                 true = watch.changed(), if !is_busy => {}
                 () = sleep_until(deadline.unwrap_or(now)), if !is_busy && deadline.is_some() => {}
             }
@@ -108,12 +115,8 @@ impl ClaimTask {
                 self.questions.retain(|asked| asked != run);
                 self.last_writes.remove(run);
                 self.claims.step(|state| {
-                    state
-                        .arbiter
-                        .peer_down(&(run.node.clone(), run.incarnation));
-                    if *left {
-                        state.arbiter.peer_left(&run.node);
-                    }
+                    let run = (run.node.clone(), run.incarnation);
+                    state.arbiter.peer_down(&run, *left);
                 });
             }
         }
@@ -278,7 +281,7 @@ async fn ask(
     (reply.verdicts.is_empty() == query.tickets.is_empty()).then_some(reply)
 }
 
-/// A kept message may have been lost or refused, and a longer wait would end the quorums of held claims.
+/// A kept message may have been lost or refused, and a longer wait would make the poll void.
 const WRITES_WAIT: Duration = Duration::from_secs(1);
 const WRITES_CHECK: Duration = Duration::from_millis(1);
 /// So many events, reviews or chores take about a millisecond.

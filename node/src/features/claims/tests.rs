@@ -1,6 +1,7 @@
-//! Five arbiters, whose changes, questions and answers are delayed at will.
+//! Five arbiters with their quorum, whose changes, questions and answers are delayed at will.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -13,6 +14,9 @@ use super::arbiter::{Arbiter, Effect};
 use super::options::ClaimOptions;
 use super::ticket::{Name, Ticket};
 use super::wire::{ClaimReply, Run};
+use crate::features::quorum::lessees::Work;
+use crate::features::quorum::participant::{Participant, Role};
+use crate::features::quorum::wire::{Kind, Outcome, QuorumAnswer, QuorumQuestion};
 use crate::features::resume_key::ResumeKey;
 
 const NODES: usize = 5;
@@ -23,11 +27,14 @@ enum Packet {
     Withdrawal(MemberId),
     Question(Vec<(Name, MemberId)>),
     Reply(ClaimReply),
+    QuorumQuestion(QuorumQuestion),
+    QuorumAnswer(Kind, QuorumAnswer),
 }
 
 struct Host {
     run: NodeRun,
     arbiter: Arbiter,
+    quorum: Participant,
     /// The ticket of its only claimant, and whether that claimant holds the claim.
     ticket: Option<(Ticket, bool)>,
 }
@@ -59,7 +66,12 @@ impl Host {
             incarnation.into(),
             ([127, 0, 0, 1], 1).into(),
         );
+        let key = (run.node.clone(), run.incarnation);
+        let nonce = incarnation << 8 | index as u64;
+        let mut quorum = Participant::new(key, Role::Ordinary, None, nonce, now);
+        quorum.has_searched = incarnation == 1;
         Self {
+            quorum,
             arbiter: Arbiter::new(run.node.clone(), now, None),
             run,
             ticket: None,
@@ -102,7 +114,7 @@ impl World {
                 return;
             };
             if !is_up && self.links.remove(&(from, to)).is_some() {
-                receiver.arbiter.peer_down(&sender.key());
+                receiver.arbiter.peer_down(&sender.key(), false);
             } else if is_up && !self.links.contains_key(&(from, to)) {
                 self.links.insert((from, to), VecDeque::new());
                 receiver.arbiter.peer_up(sender.run.clone());
@@ -112,6 +124,9 @@ impl World {
                         .add_ticket(self.names[from].clone(), ticket.clone());
                 }
             }
+            let peers = self.links.keys().filter(|link| link.1 == to);
+            let peers = peers.map(|link| self.hosts[link.0].key()).collect();
+            self.hosts[to].quorum.set_peers(peers, 0, self.now);
         }
     }
 
@@ -119,9 +134,22 @@ impl World {
         let [one, other] = [(); 2].map(|()| self.rng.random_range(0..NODES));
         if self.rng.random_ratio(1, 30) {
             (0..NODES).for_each(|peer| self.set_link(one, peer, false));
-            self.hosts[one] = Host::start(one, self.hosts[one].run.incarnation.get() + 1, self.now);
+            let mut host = Host::start(one, self.hosts[one].run.incarnation.get() + 1, self.now);
+            if self.rng.random_ratio(4, 5) {
+                let memory = Some(self.hosts[one].quorum.memory());
+                host.quorum = Participant::new(
+                    host.key(),
+                    Role::Ordinary,
+                    memory,
+                    self.rng.random(),
+                    self.now,
+                );
+            }
+            self.hosts[one] = host;
+        } else if self.rng.random_ratio(1, 20) {
+            (0..NODES * NODES).for_each(|pair| self.set_link(pair / NODES, pair % NODES, true));
         }
-        let is_up = self.rng.random_ratio(3, 5);
+        let is_up = self.rng.random_ratio(2, 5);
         self.set_link(one, other, is_up);
     }
 
@@ -174,8 +202,20 @@ impl World {
     fn deliver(&mut self, from: usize, to: usize, packet: Packet) {
         let sender = self.hosts[from].key();
         let name = self.names[from].clone();
-        let arbiter = &mut self.hosts[to].arbiter;
+        let Host {
+            arbiter, quorum, ..
+        } = &mut self.hosts[to];
         match packet {
+            Packet::QuorumQuestion(question) => {
+                arbiter.note_answer(&sender.0);
+                let kind = question.kind();
+                let answer =
+                    Packet::QuorumAnswer(kind, quorum.answer(&sender, question, Some(0), self.now));
+                self.links.get_mut(&(to, from)).unwrap().push_back(answer);
+            }
+            Packet::QuorumAnswer(kind, answer) => {
+                quorum.receive(&sender, kind, Outcome::Answered(answer.into()), self.now)
+            }
             Packet::Ticket(ticket) => arbiter.add_ticket(name, ticket),
             Packet::Withdrawal(id) => arbiter.remove_ticket(name, &sender.0, id),
             Packet::Reply(reply) => arbiter.receive(&sender.0, Some(reply)),
@@ -187,7 +227,34 @@ impl World {
         }
     }
 
+    fn step_quorum(&mut self, index: usize) {
+        let now = self.now;
+        if std::mem::take(&mut self.hosts[index].arbiter.wants_lease) {
+            self.hosts[index]
+                .quorum
+                .want(Work::CLAIMS, now + Duration::from_secs(3));
+        }
+        for (run, question) in self.hosts[index].quorum.step(now) {
+            let to = self
+                .hosts
+                .iter()
+                .position(|host| host.key() == run)
+                .unwrap();
+            if let Some(link) = self.links.get_mut(&(index, to)) {
+                link.push_back(Packet::QuorumQuestion(question));
+            } else {
+                let (quorum, kind) = (&mut self.hosts[index].quorum, question.kind());
+                let answer = quorum.answer(&run, question, Some(0), now);
+                quorum.receive(&run, kind, Outcome::Answered(answer.into()), now);
+            }
+        }
+        let host = &mut self.hosts[index];
+        host.arbiter
+            .set_lease(Arc::new(host.quorum.lease().clone()));
+    }
+
     fn settle(&mut self, index: usize) {
+        self.step_quorum(index);
         self.hosts[index].arbiter.review_due(usize::MAX);
         for effect in std::mem::take(&mut self.hosts[index].arbiter.effects) {
             let (ticket, _) = self.hosts[index].ticket.take().unwrap();
@@ -252,7 +319,7 @@ fn walk_with_faults(seed: u64, min_nodes: usize) -> Option<usize> {
 #[test]
 fn majority_has_one_holder_whichever_links_and_nodes_fail() {
     let grants = (0..10).map(|seed| {
-        walk_with_faults(seed, 3).unwrap_or_else(|| panic!("two holders with seed {seed}"))
+        walk_with_faults(seed, 0).unwrap_or_else(|| panic!("two holders with seed {seed}"))
     });
     assert!(grants.sum::<usize>() > 20);
     assert!(
@@ -276,7 +343,10 @@ fn a_peer_without_a_link_is_passed_only_once_its_ticket_has_arrived() {
     }
     let [_, later] = [(&mut asker, 0), (&mut unlinked, 1)].map(|(host, byte)| {
         let key = (1, MemberId::from_bytes([byte; 16]));
-        let options = ClaimOptions::default();
+        let options = ClaimOptions {
+            min_nodes: 1_usize.try_into().unwrap(),
+            ..ClaimOptions::default()
+        };
         let ticket = host.arbiter.enter(key, &name(), None, &options).unwrap();
         witness.arbiter.add_ticket(name(), ticket.clone());
         ticket
@@ -317,7 +387,7 @@ fn ticket_from_the_other_side_of_a_partition_removes_no_orphan() {
             ticket
         };
         host.arbiter.add_ticket(name(), held(&resuming, 10));
-        host.arbiter.peer_down(&crashed.key());
+        host.arbiter.peer_down(&crashed.key(), false);
 
         let resuming = Ticket {
             node: other.run.node.clone(),

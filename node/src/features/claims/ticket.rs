@@ -177,7 +177,7 @@ impl Terms {
     }
 
     pub(super) fn needs_quorum(&self) -> bool {
-        self.min_nodes > 1
+        self.min_nodes != 1
     }
 
     pub(super) fn metadata(&self) -> Metadata {

@@ -2,6 +2,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::features::quorum::listing::GIVE_UP;
+
 /// Why a standby does not get a claim that no live node holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -24,9 +26,11 @@ pub enum WaitCode {
     Starting,
     /// A claimant's node is down, and that claimant may hold the claim until its TTL has passed.
     HolderDown,
+    /// The standby's node does not reach a majority of the cluster's voters.
+    NoMajority,
     /// Fewer than `min_nodes` nodes answer.
     TooFewNodes,
-    /// Too few nodes have run for long enough to count towards `min_nodes`.
+    /// Too few nodes have run for long enough to count towards `min_nodes`. Only a node of release 0.6 waits for that.
     NewNodes,
     /// A live node has not answered.
     SilentNode,
@@ -61,6 +65,12 @@ impl fmt::Display for WaitCode {
         f.write_str(match self {
             Self::Starting => "the standby's node has just started, and is looking for its peers",
             Self::HolderDown => "a claimant's node is down, and its TTL has not passed",
+            Self::NoMajority => {
+                return write!(
+                    f,
+                    "the standby's node reaches no majority of the voters; {GIVE_UP}"
+                );
+            }
             Self::TooFewNodes => "fewer than min_nodes nodes answer",
             Self::NewNodes => {
                 "a node counts towards min_nodes only once it has run for the TTL and 5 s"

@@ -1,15 +1,12 @@
 //! The questions with which a node polls a peer about its tickets, and passes on a forced release.
 
 use serde::{Deserialize, Serialize};
-use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::MemberId;
 
 use super::ticket::Name;
 use crate::core::questions::Body;
 use crate::features::kept::recent::KeptWrite;
-
-/// An incarnation of a node.
-pub(crate) type Run = (NodeId, Incarnation);
+pub(crate) use crate::features::quorum::lessees::Run;
 
 /// Asks for a verdict on each of the asker's tickets, once the peer has the asker's changes up to a number.
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,6 +21,7 @@ pub(crate) struct ClaimQuery {
 pub(super) struct ClaimReply {
     /// The greatest ticket number or fencing number that the peer knows.
     pub(super) last_number: u64,
+    /// Only an asker of release 0.6 reads this.
     pub(super) uptime_ms: u64,
     /// The verdicts on the first tickets, as many as fit into an answer.
     pub(super) verdicts: Vec<Verdict>,

@@ -27,7 +27,7 @@ pub struct JobsConfig {
     /// up to a year.
     pub failed_kept: Time<0, YEAR_MS>,
     /// Whether the node stores copies of other nodes' jobs. Default true. Turn it off on a machine
-    /// that is often offline, such as a laptop.
+    /// that is often offline, such as a laptop. That node then also counts as the youngest voter.
     pub takes_copies: bool,
 }
 

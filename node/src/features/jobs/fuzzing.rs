@@ -16,6 +16,7 @@ use super::scheduler::{Effects, Input, Moment, Phase, Scheduler};
 use super::seal::Sealer;
 use super::stats::JobStats;
 use super::store::Store;
+use crate::features::quorum::lease::Lease;
 
 /// Gives the messages in a peer's frame to a worker's node and to a scheduler, and then lets the peer
 /// go and years pass. Nothing may panic, and the store may never find itself damaged.
@@ -83,8 +84,10 @@ pub fn job_frame(frame: &[u8]) {
             },
             awaits_links: false,
             peer_count: Some(0),
-            is_in_minority: false,
-            yielding: Default::default(),
+            is_stranded: false,
+            lease: Arc::new(Lease::alone()),
+            without_jobs: Arc::default(),
+            stray_attempts: BTreeSet::new(),
             misses_node: false,
             guard: Default::default(),
         };

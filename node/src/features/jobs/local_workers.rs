@@ -11,6 +11,9 @@
 //! A serial attempt that is stopped still counts as running until its worker drops it, or its stop timeout has passed.
 //! So the next job with the same key does not start while the handler is still busy.
 //!
+//! A serial attempt is also stopped once this node has been without a majority for 20 s, because the other side of
+//! the partition goes on with its key after 40 s.
+//!
 //! This node reports a suspended attempt as lost and then forgets it, because the job's owner does the waiting for the
 //! agent.
 
@@ -48,10 +51,10 @@ use super::notes::shorten_traceback;
 use super::protocol::{
     Offer, Order, Outcome, Remarks, Report, WORKERS_MAX, WorkerNumber, WorkerProfile,
 };
-use super::record::{Record, Task, shorten};
+use super::record::{LineId, Record, Task, shorten};
 use crate::core::access::grant::Grant;
 use crate::core::message::Message;
-use crate::features::resume_key::Mark;
+use crate::features::resume_key::{Mark, ResumeKey};
 
 #[derive(Debug, Default)]
 pub(super) struct LocalWorkers {
@@ -60,6 +63,8 @@ pub(super) struct LocalWorkers {
     attempts: BTreeMap<Ticket, Attempt>,
     /// The attempts whose end has not been reported.
     by_job: BTreeMap<JobId, Ticket>,
+    /// The serial attempts that have outlived a channel to their scheduler, or were resumed here.
+    strays: BTreeSet<Ticket>,
     /// By session, the attempt that runs alone. It may outlive its worker.
     running_alone: BTreeMap<u64, Ticket>,
     is_draining: bool,
@@ -112,7 +117,7 @@ impl LocalWorkers {
 
     /// Returns the number of serial attempts whose keys would be freed if this node stopped.
     pub(super) fn running_serial(&self) -> usize {
-        self.count_running(|attempt| attempt.is_serial && !attempt.is_resumable())
+        self.count_running(|attempt| attempt.is_serial() && !attempt.is_resumable())
     }
 
     pub(super) fn running_resumable(&self) -> usize {
@@ -221,10 +226,34 @@ impl LocalWorkers {
     /// Tells the workers of serial jobs to give them back, unless they can resume them.
     pub(super) fn stop_serial(&mut self, now: Instant) {
         for ticket in select(&self.attempts, |attempt| {
-            attempt.is_serial && !attempt.is_resumable()
+            attempt.is_serial() && !attempt.is_resumable()
         }) {
             self.begin_release(ticket, now);
         }
+    }
+
+    /// Stops the serial attempts that have been without a majority for too long. Returns whether any is running.
+    pub(super) fn require_majority(&mut self, confirmed_at: Option<Instant>, now: Instant) -> bool {
+        let is_overdue = |attempt: &Attempt| {
+            let since = confirmed_at.map_or(attempt.began, |at| at.max(attempt.began));
+            attempt.is_serial() && now >= since + ResumeKey::OUTAGE_MAX
+        };
+        for ticket in select(&self.attempts, is_overdue) {
+            self.stop(ticket, StopReason::Superseded, Outcome::Released, now);
+        }
+        self.count_running(Attempt::is_serial) > 0
+    }
+
+    /// Returns the serial attempts that their owners may have lost sight of. This node holds their keys for them.
+    pub(super) fn strays(&mut self) -> BTreeSet<(LineId, JobId)> {
+        let mut strays = BTreeSet::new();
+        self.strays.retain(|ticket| {
+            let attempt = self.attempts.get(ticket);
+            let running = attempt.filter(|attempt| self.by_job.get(&attempt.id) == Some(ticket));
+            strays.extend(running.and_then(|attempt| Some((attempt.line?, attempt.id))));
+            running.is_some()
+        });
+        strays
     }
 
     pub(super) fn set_traceback(&mut self, ticket: Ticket, traceback: &str) {
@@ -318,6 +347,7 @@ impl LocalWorkers {
         };
         self.reports.extend(attempt.announce(now));
         let ticket = self.insert(attempt);
+        self.strays.extend(spec.line().map(|_| ticket));
         Ok(self.hand_out(ticket, resumed.task.message(spec)))
     }
 
@@ -338,7 +368,7 @@ impl LocalWorkers {
             is_redelivered: attempt.is_redelivered,
             message,
             stop: Arc::clone(&attempt.stop),
-            is_serial: attempt.is_serial,
+            is_serial: attempt.is_serial(),
             is_resumable: attempt.mark.is_some(),
         }
     }
@@ -552,8 +582,11 @@ impl LocalWorkers {
         self.without_marks.remove(node);
         self.outputs.disconnect(node);
         // That scheduler may give a job to another worker before this node's worker has taken it.
-        for attempt in self.attempts.values_mut() {
-            attempt.is_redelivered |= attempt.schedulers.iter().any(|(other, _)| other == node);
+        for (ticket, attempt) in &mut self.attempts {
+            if attempt.schedulers.iter().any(|(other, _)| other == node) {
+                attempt.is_redelivered = true;
+                self.strays.extend(attempt.line.map(|_| *ticket));
+            }
         }
         for worker in self.workers.values_mut() {
             worker.line.retain(|other| other != node);

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::router::Router;
 use super::service::TICK;
-use super::sides::YieldingNodes;
 
 /// Does nothing until jobs are used. `joined` resolves when the node knows the peers that were there
 /// at its start, or has waited briefly. Serial jobs also wait until the node `has_searched`.
@@ -25,6 +24,7 @@ pub(crate) async fn follow_peers(
     router.is_used.wait().await;
     joined.await;
     let (_, mut watch) = membership.watch_nodes();
+    let mut leases = router.quorum.leases();
     let began = Instant::now();
     let mut next_tick = began;
     loop {
@@ -47,19 +47,14 @@ pub(crate) async fn follow_peers(
                 .iter()
                 .filter(|node| !node.left && !node.lacks("jobs"))
         };
-        let takes_copies = staying().any(|node| node.is_self && !node.lacks("copies"));
-        let yielding = staying().filter(|node| takes_copies && node.lacks("copies"));
-        let yielding = YieldingNodes::new(yielding.map(|node| node.run.node.clone()));
-        let missing = staying().filter(|node| !node.live);
-        let live_count = staying().filter(|node| node.live).count();
-        let is_in_minority = yielding
-            .is_smaller_side(live_count, missing.map(|node| &node.run.node))
-            || nodes.len() == 1 && expects_peers();
-        *router.yielding.lock() = yielding;
-        router.is_in_minority.store(is_in_minority, Relaxed);
+        let without_jobs = nodes.iter().filter(|node| node.lacks("jobs"));
+        *router.without_jobs.lock() =
+            Arc::new(without_jobs.map(|node| node.run.node.clone()).collect());
+        let is_stranded = nodes.len() == 1 && expects_peers();
         router
             .misses_node
             .store(staying().any(|node| !node.live), Relaxed);
+        router.is_stranded.store(is_stranded, Relaxed);
         router.has_searched.fetch_or(has_searched, SeqCst);
         if unlinked.is_empty() || began.elapsed() >= LINKS_WAIT {
             let _ = router.is_ready.set(());
@@ -75,6 +70,7 @@ pub(crate) async fn follow_peers(
                     router.probe(if from == router.node { &to } else { &from });
                 }
             },
+            Ok(()) = leases.changed() => router.step_wanted.notify_one(),
             () = router.peers_changed.notified() => {}
             () = sleep(LOOK_AGAIN), if is_waiting => {}
             () = sleep_until(next_tick) => {}

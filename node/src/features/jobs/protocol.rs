@@ -171,7 +171,7 @@ pub(crate) enum Replication {
     Absent(NodeId),
     /// The first job that this node owns for each of some keys, as far as the sender knows. An empty list only names the node.
     HeadsOfAbsent(NodeId, Vec<(LineId, Head)>),
-    /// The sender has a channel to this incarnation, which the receiver may not have met.
+    /// Only a node of release 0.6 sends this, about its peers. It is ignored.
     HasPeer(NodeId, Incarnation),
     /// Answers `Absent`: the sender has just opened its store, and may have forgotten the heads of that node.
     HasNotMet(NodeId),

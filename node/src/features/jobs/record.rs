@@ -401,7 +401,9 @@ impl Record {
                 .filter(|_| is_waiting)
                 .and_then(|text| text.strip_prefix(WAITS_FOR)?.parse().ok()),
             progress: match is_waiting {
-                true => notes.progress.as_deref().map(Into::into),
+                true => progress
+                    .filter(|text| !text.starts_with(WAITS_FOR))
+                    .or_else(|| notes.progress.as_deref().map(Into::into)),
                 false => progress,
             },
             parent: notes.parent,

@@ -21,15 +21,18 @@ use tracing::warn;
 use self::end::End;
 use super::channel::UNSENT_BYTES_MAX;
 
+use super::id::JobId;
 use super::local_workers::LocalWorkers;
 use super::protocol::{Answer, JobMessage, Order, Query};
+use super::record::LineId;
 use super::scheduler::{Input, Output};
 use super::seal::Sealer;
-use super::sides::YieldingNodes;
 use super::stats::{JobStats, Stall};
 use super::wire::ADDITIONS_VERSION;
 use crate::core::broker::Broker;
 use crate::core::registry::SessionId;
+use crate::features::quorum::lessees::Work;
+use crate::features::quorum::service::Quorum;
 
 /// The entry to the jobs of a node.
 #[derive(Debug)]
@@ -50,9 +53,11 @@ pub(crate) struct Router {
     pub(super) awaits_links: AtomicBool,
     /// Whether the node has found its first peer, or has given up.
     pub(super) has_searched: AtomicBool,
-    /// Whether the live nodes are the smaller side of the known ones, or the node has seeds and knows no peer.
-    pub(super) is_in_minority: AtomicBool,
-    pub(super) yielding: Mutex<YieldingNodes>,
+    /// Whether the node has seeds, and knows no peer.
+    pub(super) is_stranded: AtomicBool,
+    /// The known nodes that were built without jobs.
+    pub(super) without_jobs: Mutex<Arc<BTreeSet<NodeId>>>,
+    pub(super) quorum: Arc<Quorum>,
     /// Whether a known node is not live, and has not left.
     pub(super) misses_node: AtomicBool,
     /// Asks the task that follows the peers to look at them now.
@@ -75,7 +80,11 @@ struct State {
 }
 
 impl Router {
-    pub(crate) fn new(broker: Arc<Broker>, accounts: Arc<Accounts>) -> (Arc<Self>, Inputs) {
+    pub(crate) fn new(
+        broker: Arc<Broker>,
+        quorum: Arc<Quorum>,
+        accounts: Arc<Accounts>,
+    ) -> (Arc<Self>, Inputs) {
         let node = broker.node.clone();
         #[expect(
             clippy::disallowed_methods,
@@ -102,8 +111,9 @@ impl Router {
             is_ready: SetOnce::new(),
             awaits_links: AtomicBool::new(false),
             has_searched: AtomicBool::new(false),
-            is_in_minority: AtomicBool::new(false),
-            yielding: Mutex::default(),
+            is_stranded: AtomicBool::new(false),
+            without_jobs: Mutex::default(),
+            quorum,
             misses_node: AtomicBool::new(false),
             peers_changed: Notify::new(),
             step_wanted: Notify::new(),
@@ -177,7 +187,14 @@ impl Router {
 
     pub(super) fn tick_workers(&self) {
         self.change(|state| {
-            state.workers.tick(Instant::now());
+            let now = Instant::now();
+            if state
+                .workers
+                .require_majority(self.quorum.lease().confirmed_at(now), now)
+            {
+                self.quorum.want(Work::SERIAL_JOBS, now);
+            }
+            state.workers.tick(now);
             // While the scheduler is far behind, further announcements would only pile up.
             if !state.ends[&self.node].is_behind() {
                 state.workers.announce_waiting();
@@ -223,6 +240,11 @@ impl Router {
                 .count()
         };
         self.has_searched.load(SeqCst).then(count)
+    }
+
+    /// Returns the serial attempts on this node that their owners may have lost sight of.
+    pub(super) fn stray_attempts(&self) -> BTreeSet<(LineId, JobId)> {
+        self.state.lock().workers.strays()
     }
 
     /// Returns the nodes whose channels wait for room in their lanes.

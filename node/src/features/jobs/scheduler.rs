@@ -195,7 +195,7 @@ impl Parts {
                 ledger.effects.after_commit.messages.remove(&node);
                 match node == ledger.me.node {
                     true => self.dispatch.serial.disconnect(&node),
-                    false => self.dispatch.serial.connect(ledger, &node, incarnation),
+                    false => self.dispatch.serial.connect(ledger, &node),
                 }
                 self.replicator.connect(ledger, limits, &node);
                 ledger.peers.set_run(&node, incarnation);

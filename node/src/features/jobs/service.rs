@@ -24,6 +24,8 @@ use super::store::FILE;
 use crate::core::broker::Broker;
 use crate::core::clock::Clock;
 use crate::core::disk::Disk;
+use crate::features::quorum::lessees::Work;
+use crate::features::quorum::service::Quorum;
 
 /// Runs the scheduler of a node.
 #[derive(Debug)]
@@ -63,7 +65,7 @@ impl Service {
     /// A peer counts as gone once it has been absent for `hold`. A hold of zero concerns only messages,
     /// because it would turn every broken link into a takeover.
     pub(crate) fn new(
-        broker: &Arc<Broker>,
+        (broker, quorum): (&Arc<Broker>, &Arc<Quorum>),
         accounts: &Arc<Accounts>,
         setup: ServiceSetup,
         disk: Option<Arc<dyn Disk>>,
@@ -71,7 +73,8 @@ impl Service {
         hold: Duration,
         clock: &Clock,
     ) -> (Arc<Self>, Inputs) {
-        let (router, inputs) = Router::new(Arc::clone(broker), Arc::clone(accounts));
+        let (router, inputs) =
+            Router::new(Arc::clone(broker), Arc::clone(quorum), Arc::clone(accounts));
         if disk.as_ref().is_some_and(|disk| disk.has(FILE)) {
             router.stall.lock().is_opening = true;
             router.begin_use();
@@ -147,6 +150,9 @@ impl Service {
             let mut effects;
             (engine, pending, effects) = stepped;
             pending.extend(later);
+            if effects.wants_lease {
+                self.router.quorum.want(Work::SERIAL_JOBS, Instant::now());
+            }
             match is_opening {
                 true => self.router.stall.lock().is_opening = false,
                 false => patience.record_step(last_began.0.elapsed(), Instant::now()),
@@ -296,8 +302,10 @@ impl Service {
             },
             awaits_links: self.router.awaits_links.load(Relaxed),
             peer_count: self.router.count_peers(),
-            is_in_minority: self.router.is_in_minority.load(Relaxed),
-            yielding: self.router.yielding.lock().clone(),
+            is_stranded: self.router.is_stranded.load(Relaxed),
+            lease: self.router.quorum.lease(),
+            without_jobs: Arc::clone(&self.router.without_jobs.lock()),
+            stray_attempts: self.router.stray_attempts(),
             misses_node: self.router.misses_node.load(Relaxed),
             guard: self.guard.get().cloned(),
             congested: self.router.congested(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_bounds::Count;
 use tidings_bounds::accounts::{Account, Capacity, Resource};
 use tidings_membership::{AgentName, MemberId, Membership, Scope};
 use tidings_transport::Transport;
@@ -129,6 +130,8 @@ impl Naming {
             .map_err(|_| StreamError::TooMany { max })?;
         let options = ClaimOptions {
             ttl: self.ttl,
+            // Streams go on in a partition, as messages do.
+            min_nodes: Count::of::<1>(),
             waits,
             ..ClaimOptions::default()
         };

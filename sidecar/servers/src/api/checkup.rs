@@ -76,6 +76,9 @@ pub struct CheckupAnswer {
     /// Up to eight claims in the cluster that have standbys but no holder.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_claims: Vec<WaitingClaimAnswer>,
+    /// Why claims and serial jobs wait on it, if it reaches no majority of the voters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub majority_problem: Option<String>,
     /// The certificate that it shows to clients, if it serves TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_certificate: Option<CertificateAnswer>,
@@ -243,6 +246,7 @@ impl CheckupAnswer {
             waiting_claims: waiting
                 .map(|(scope, topic, wait)| WaitingClaimAnswer { scope, topic, wait })
                 .collect(),
+            majority_problem: node.voters().problem(),
             reachability,
             lacks_seeds: false,
             renewal: None,

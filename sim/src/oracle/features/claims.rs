@@ -8,12 +8,15 @@ use super::contacts::{Contacts, DECISION, SPREAD};
 use crate::journal::absences::Run;
 use crate::journal::claim_event::ClaimEvent;
 use crate::journal::{GroundTruth, LinkEnd, Oracle, Tally, TraceEvent};
+use crate::plan::claimant::ClaimantPlan;
 use crate::plan::{Plan, SEEDS};
 
 /// The time after which two nodes that have met again know each other's holders.
 const CATCHING_UP: Duration = Duration::from_secs(2);
-/// With `min_nodes`, nodes remember a holder for so much longer than its TTL.
-const QUORUM_MEMORY: Duration = Duration::from_secs(5);
+/// The time for which a node may go on without a majority.
+const LEASE: Duration = Duration::from_secs(5);
+/// The interval at which a node renews its lease.
+const RENEWAL: Duration = Duration::from_secs(1);
 
 /// A topic has one holder, which keeps its claim, and standbys follow in order and in time.
 ///
@@ -295,7 +298,7 @@ impl Claims {
     }
 
     fn check_alone(&self, claim: &History, truth: &GroundTruth) -> Result<(), String> {
-        let has_majority = 2 * claim.plan.min_nodes > truth.hosts.len();
+        let has_majority = claim.plan.needs_majority() && !truth.may_have_two_majorities();
         for rival in self.rivals(claim).filter(|rival| rival.believes(truth.at)) {
             if has_majority || self.must_know(claim.run, rival, truth) {
                 return Err(format!("is granted, although {rival} is still held"));
@@ -413,7 +416,7 @@ impl Claims {
                 };
                 rivals.any(may_block).then_some("claim refused as taken")
             }
-            "too_few_nodes" if claim.plan.min_nodes > 1 => {
+            "too_few_nodes" if claim.plan.needs_majority() => {
                 // A frozen claimant learns of a loss only when it wakes up.
                 let last_check = if claim.has_stopped {
                     claim.renewed
@@ -424,10 +427,9 @@ impl Claims {
                 let answering = truth
                     .running()
                     .filter(|run| self.contacts.were_connected(claim.run, *run, since..now));
-                let warm_up_end = self.contacts.last_start + claim.plan.ttl() + QUORUM_MEMORY;
-                let lacks_voters =
-                    !claim.plan.waits && claim.held.is_none() && claim.entered < warm_up_end;
-                (lacks_voters
+                let is_uncertain = claim.held.is_none() && claim.entered < self.certain_from(claim);
+                (is_uncertain
+                    || since < truth.majority_from
                     || since < self.contacts.sound_from
                     || answering.count() < claim.plan.min_nodes)
                     .then_some("claim without its majority")
@@ -438,14 +440,14 @@ impl Claims {
 
     /// Returns the time from which nothing keeps the cluster from deciding about a standby.
     fn due(&self, claim: &History, truth: &GroundTruth) -> Option<Duration> {
-        let nodes = truth.running().count();
-        let warm_up = match claim.plan.min_nodes {
-            min if min > nodes => return None,
-            1 => Duration::ZERO,
-            _ if claim.resumes.is_some() => Duration::ZERO,
-            _ => claim.plan.ttl() + QUORUM_MEMORY,
-        };
-        let ready = self.contacts.last_start + warm_up.max(self.contacts.search_time(truth));
+        if claim.plan.min_nodes > truth.running().count() {
+            return None;
+        }
+        let mut ready = self.contacts.last_start + self.contacts.search_time(truth);
+        if claim.plan.needs_majority() {
+            ready = ready.max(truth.majority_from);
+            ready = ready.max(self.certain_from(claim) * u32::from(claim.resumes.is_none()));
+        }
         let rivals = self
             .rivals(claim)
             .filter(|_| claim.plan.waits && claim.resumes.is_none());
@@ -457,9 +459,30 @@ impl Claims {
             .max()
     }
 
+    /// Returns the time from which the voters know what absent nodes may hold. A crashed node stays a rival for a
+    /// moment. After a second fault, the witnesses of its claims may be gone.
+    fn certain_from(&self, claim: &History) -> Duration {
+        let Contacts {
+            first_end,
+            last_end: Some(last_end),
+            last_start,
+            sound_from,
+            ..
+        } = self.contacts
+        else {
+            return Duration::ZERO;
+        };
+        let is_only_fault =
+            first_end == Some(last_end) && last_start < last_end && sound_from.is_zero();
+        match is_only_fault {
+            true => last_end + CATCHING_UP + RENEWAL,
+            false => last_end.max(last_start).max(sound_from) + memory_for(&claim.plan) + RENEWAL,
+        }
+    }
+
     /// Returns until when peers may wait for a claimant whose node is down.
     fn remembered_until(&self, claim: &History) -> Duration {
-        let memory = claim.plan.ttl() + QUORUM_MEMORY * u32::from(claim.plan.min_nodes > 1);
+        let memory = memory_for(&claim.plan);
         self.contacts
             .last_down
             .get(&claim.run)
@@ -529,5 +552,13 @@ impl Claims {
     fn rivals(&self, claim: &History) -> impl Iterator<Item = &History> {
         self.overlapping(&claim.plan.topic)
             .filter(|other| other.number != claim.number)
+    }
+}
+
+/// Returns for how long peers remember a claimant whose node is down.
+fn memory_for(plan: &ClaimantPlan) -> Duration {
+    match plan.needs_majority() {
+        true => LEASE + plan.ttl().max(CATCHING_UP),
+        false => plan.ttl(),
     }
 }

@@ -39,6 +39,9 @@ pub(super) struct Contacts {
     /// The last time at which some node's peers or links differed from the running nodes.
     last_change: Duration,
     pub(super) last_start: Duration,
+    /// When the first node and the last one have crashed or begun to leave.
+    pub(super) first_end: Option<Duration>,
+    pub(super) last_end: Option<Duration>,
     /// When a peer has last declared each node down.
     pub(super) last_down: BTreeMap<Run, Duration>,
 }
@@ -74,7 +77,11 @@ impl Contacts {
                 disturbs = self.is_impaired;
             }
             TraceEvent::Frozen { .. } | TraceEvent::Flooding { .. } => disturbs = true,
-            TraceEvent::Crashed { .. } | TraceEvent::Leaving { .. } => disturbs = self.has_relays,
+            TraceEvent::Crashed { .. } | TraceEvent::Leaving { .. } => {
+                self.first_end.get_or_insert(now);
+                self.last_end = Some(now);
+                disturbs = self.has_relays;
+            }
             TraceEvent::Started { host, incarnation } => {
                 self.last_runs.insert(host, (host, incarnation));
                 self.last_start = now;

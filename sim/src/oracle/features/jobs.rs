@@ -9,9 +9,9 @@ mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidings::Pattern;
 use tidings::jobs::JobId;
 use tidings::monitoring::Stats;
+use tidings::{Pattern, ResumeKey};
 
 use self::faults::{Faults, SETTLE};
 use self::hand_overs::HandOvers;
@@ -590,8 +590,18 @@ impl Jobs {
                         && run.number == number
                         && job.may_refuse(run, &self.faults, truth.at)
                 };
-                let mut runs = job.runs.iter();
-                runs.any(|run| job.may_repeat(run, &self.faults, truth) || may_be_refused(run))
+                let lacks_majority = |run: &Run| {
+                    job.plan.serial.is_some()
+                        && run.began + ResumeKey::OUTAGE_MAX <= truth.at
+                        && !self
+                            .faults
+                            .was_calm(truth.at - ResumeKey::OUTAGE_MAX..truth.at)
+                };
+                job.runs.iter().any(|run| {
+                    job.may_repeat(run, &self.faults, truth)
+                        || may_be_refused(run)
+                        || lacks_majority(run)
+                })
             }
         };
         match has_reason {

@@ -6,30 +6,21 @@ use crate::plan::claimant::{AfterHold, ClaimantPlan};
 use crate::plan::event::PlanEvent;
 use crate::seed;
 
-/// The time until new nodes count towards a majority, in seconds.
-const WARM_UP_S: f64 = 8.0;
-
 /// Adds claimants of four topics, and requests to their holders. Two topics have lasting holders, and the
-/// others change hands all the time. In half of the plans, one topic of each kind needs a majority.
+/// others change hands all the time. In half of the plans, one topic of each kind needs no majority.
 /// In a third, each topic is a file, and its claimants also name the two folders above it.
 pub fn with_claims(mut plan: Plan) -> Plan {
     let random = &mut seed::stream(plan.seed, "claims", &[]);
-    let has_majorities = random.random();
+    let has_sides = random.random();
     let folders = &mut seed::stream(plan.seed, "folders", &[]);
     let has_folders = folders.random_ratio(1, 3);
-    if has_majorities {
-        plan.event
-            .iter_mut()
-            .for_each(|timed| timed.at += WARM_UP_S);
-        plan.chaos_s += WARM_UP_S;
-    }
     for number in 0..4 {
         let mut topic = || match has_folders {
             true => format!("file.{number}{}", pick(folders, &["", "/a", "/a/b"])),
             false => format!("leader.{number}"),
         };
         let is_lasting = number % 2 == 0;
-        let needs_majority = has_majorities && number >= 2;
+        let min_nodes = usize::from(has_sides && number >= 2);
         let ttl_ms = pick(random, &[1_000, 1_000, 2_000, 5_000]);
         let race = random.random_range(0.0..plan.chaos_s / 3.0);
         for _ in 0..random.random_range(2..=5) {
@@ -38,11 +29,7 @@ pub fn with_claims(mut plan: Plan) -> Plan {
                 host: random.random_range(0..plan.nodes),
                 topic: topic(),
                 ttl_ms,
-                min_nodes: if needs_majority {
-                    plan.nodes / 2 + 1
-                } else {
-                    1
-                },
+                min_nodes,
                 waits: random.random_bool(0.75),
                 is_remote,
                 times: pick(random, &[1, 5, 30]),

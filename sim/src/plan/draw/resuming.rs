@@ -89,7 +89,7 @@ fn add_long_jobs(plan: &mut Plan, random: &mut impl Rng) {
 
 /// Adds a topic whose TTL outlasts the detection of a crash.
 fn add_long_claims(plan: &mut Plan, random: &mut impl Rng) {
-    let min_nodes = pick(random, &[1, plan.nodes / 2 + 1]);
+    let min_nodes = pick(random, &[0, 0, 1, plan.nodes / 2 + 1]);
     let ttl_ms = pick(random, &[4_000, 8_000]);
     for number in 0..3 {
         let claimant = ClaimantPlan {

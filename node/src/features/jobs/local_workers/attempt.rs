@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::StopReason;
 use crate::features::jobs::protocol::{Outcome, Remarks, Report, WorkerNumber};
-use crate::features::jobs::record::Spec;
+use crate::features::jobs::record::{LineId, Spec};
 use crate::features::resume_key::Mark;
 
 /// This node's number for an attempt.
@@ -38,7 +38,8 @@ pub(super) struct Attempt {
     /// Whether the attempt must run alone, and its worker has not taken it yet.
     pub(super) is_withheld: bool,
     pub(super) is_taken: bool,
-    pub(super) is_serial: bool,
+    pub(super) line: Option<LineId>,
+    pub(super) began: Instant,
     pub(super) stop_timeout: Duration,
     /// When it was stopped, and its outcome, until that is reported.
     pub(super) stopping: Option<(Instant, Outcome)>,
@@ -73,13 +74,18 @@ impl Attempt {
             traceback: None,
             is_withheld: false,
             is_taken: false,
-            is_serial: spec.line().is_some(),
+            line: spec.line(),
+            began: now,
             stop_timeout: STOP_TIMEOUT,
             stopping: None,
             mark: None,
             is_resumed: false,
             announce_at: None,
         }
+    }
+
+    pub(super) fn is_serial(&self) -> bool {
+        self.line.is_some()
     }
 
     pub(super) fn number(&self) -> u32 {
@@ -124,7 +130,7 @@ impl Attempt {
 
     /// Whether the attempt was stopped, and its end can be reported without waiting any longer for the worker.
     pub(super) fn is_stop_overdue(&self, now: Instant) -> bool {
-        let may_wait = |since| self.is_serial && self.is_taken && now < since + self.stop_timeout;
+        let may_wait = |since| self.is_serial() && self.is_taken && now < since + self.stop_timeout;
         let stopping = self.stopping.as_ref();
         stopping.is_some_and(|(since, _)| !may_wait(*since))
     }

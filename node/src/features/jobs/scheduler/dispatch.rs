@@ -30,7 +30,8 @@ use crate::features::jobs::status::WorkerName;
 use crate::features::jobs::store::error::{Result, StoreError};
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::{Place, Queue, Timer};
-use crate::features::resume_key::Mark;
+use crate::features::quorum::listing::GIVE_UP;
+use crate::features::resume_key::{EXCLUSIVE_WAIT, Mark};
 
 #[derive(Default)]
 pub(super) struct Dispatch {
@@ -123,9 +124,19 @@ impl Dispatch {
         let is_gone = |node: &NodeId| ledger.peers.is_gone(node, now);
         self.attempts.postpone_inquiries(is_gone);
         let hold = ledger.peers.hold;
-        self.stops.advance(&mut self.serial, is_gone, hold, now);
+        // A node that is cut off goes on with its serial attempts until it misses its majority.
+        let stopped_after = hold.max(EXCLUSIVE_WAIT);
+        let has_stopped = |node: &NodeId| ledger.peers.is_absent_for(node, stopped_after, now);
+        self.stops
+            .advance(&mut self.serial, has_stopped, stopped_after, now);
         for (node, id, number) in self.attempts.on(is_gone) {
-            self.lose(ledger, (&node, id, number), hold)?;
+            if ledger.peers.is_absent_for(&node, stopped_after, now) {
+                self.lose(ledger, (&node, id, number), stopped_after)?;
+            } else if ledger.tables.indexed_row(id)?.record.spec.line().is_none()
+                || ledger.peers.left_for(&node, now).is_some()
+            {
+                self.lose(ledger, (&node, id, number), hold)?;
+            }
         }
         // An attempt may have been handed over while it waited for its agent, after its node had left.
         for (node, id, number) in self
@@ -587,10 +598,14 @@ impl Dispatch {
 
     pub(super) fn progress(&self, record: &Record) -> Option<String> {
         if record.status.state == JobState::Waiting {
-            return self
+            let blocker = self
                 .serial
                 .blocker(record)
                 .map(|job| format!("{WAITS_FOR}{job}"));
+            let lacks_majority = self.serial.lacks_majority && record.spec.line().is_some();
+            return blocker
+                .or(lacks_majority
+                    .then(|| format!("waits for a majority of the voters; {GIVE_UP}")));
         }
         self.attempts
             .progress(record.status.running_on()?, record.id)

@@ -12,13 +12,14 @@ use crate::features::jobs::id::fingerprint;
 use crate::features::jobs::placement::Presence;
 use crate::features::jobs::protocol::Greeting;
 use crate::features::jobs::status::Holder;
+use crate::features::resume_key::EXCLUSIVE_WAIT;
 
-/// The connected peers, and those that have disconnected within the hold.
+/// The connected peers, and those that have disconnected recently.
 pub(super) struct Peers {
     this_node: NodeId,
     by_name: BTreeMap<NodeId, Peer>,
     pub(super) hold: Duration,
-    started: Instant,
+    pub(super) started: Instant,
     /// Whether this node has no time left to wait for a peer that may have a disk.
     pub(super) is_closing: bool,
 }
@@ -80,9 +81,9 @@ impl Peers {
             peer.is_leaving |= has_left;
             peer.has_left |= has_left;
         }
-        let hold = self.hold;
+        let memory = self.hold.max(EXCLUSIVE_WAIT);
         self.by_name
-            .retain(|_, peer| peer.disconnected.is_none_or(|since| now < since + hold));
+            .retain(|_, peer| peer.disconnected.is_none_or(|since| now < since + memory));
     }
 
     pub(super) fn set_store(&mut self, node: &NodeId, greeting: Option<Greeting>, now: Instant) {
@@ -129,6 +130,12 @@ impl Peers {
         peers.filter_map(|(node, peer)| peer.disconnected.is_none().then_some(node))
     }
 
+    pub(super) fn is_connected(&self, node: &NodeId) -> bool {
+        self.by_name
+            .get(node)
+            .is_some_and(|peer| peer.disconnected.is_none())
+    }
+
     /// Returns the connected peers, and those that have become unreachable since this time.
     pub(super) fn connected_since(&self, since: Option<Instant>) -> impl Iterator<Item = &NodeId> {
         self.by_name.iter().filter_map(move |(node, peer)| {
@@ -172,11 +179,15 @@ impl Peers {
 
     /// Whether the node has been without a channel for the whole hold.
     pub(super) fn is_gone(&self, node: &NodeId, now: Instant) -> bool {
+        self.is_absent_for(node, self.hold, now)
+    }
+
+    pub(super) fn is_absent_for(&self, node: &NodeId, time: Duration, now: Instant) -> bool {
         let since = self
             .by_name
             .get(node)
             .map_or(Some(self.started), |peer| peer.disconnected);
-        *node != self.this_node && since.is_some_and(|since| since + self.hold <= now)
+        *node != self.this_node && since.is_some_and(|since| since + time <= now)
     }
 
     pub(super) fn presence(&self, holder: &Holder, now: Instant) -> Presence {

@@ -7,33 +7,34 @@
 //! Copies count too. So a job starts only after all connected holders have stored the end of the job before
 //! it, and the jobs of a crashed owner keep their places until another holder takes over.
 //!
-//! Two nodes that miss each other can both reach a majority, for example while a partition heals. So a round
-//! also brings the heads that peers have of absent nodes. Heads are only in memory, so a store that has just
-//! opened or is failing cannot bring them. Turns wait while fewer than half of all nodes have those heads.
+//! A turn also needs the node's lease from a [majority]. The lease names the absent nodes that may still be working.
+//! Their heads hold their keys, and a round brings those heads from the peers that have them.
 
 mod line;
-mod newcomers;
+mod majority;
 mod round_trips;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use tidings_bounds::accounts::{Account, Accounts, Capacity, Charge, Refusal, Resource};
-use tidings_identity::{Incarnation, NodeId};
+use tidings_identity::NodeId;
 
 use self::line::Line;
-use self::newcomers::Newcomers;
+use self::majority::{Turns, may_have_forgotten};
 use self::round_trips::RoundTrips;
 use super::ledger::{Change, Ledger};
 use super::step::{BATCH_MAX, Output};
 use crate::core::access::user::owner_named;
 use crate::features::jobs::id::JobId;
+use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{Head, Replication};
 use crate::features::jobs::record::{LineId, Record, Spec};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::search::Sweep;
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::{Place, Queue};
+use crate::features::quorum::lease::Obstacle;
 
 #[derive(Default)]
 pub(super) struct Serial {
@@ -55,21 +56,22 @@ pub(super) struct Serial {
     pub(super) changed_queues: Vec<Queue>,
     /// The peers whose last heads are from an earlier channel, or from a third node.
     outdated: BTreeSet<NodeId>,
-    newcomers: Newcomers,
+    /// The absent nodes that may be running serial jobs, according to the last fresh lease.
+    working: BTreeSet<NodeId>,
+    /// Whether the lease has allowed turns at the last review.
+    has_consent: bool,
+    /// Whether the node has wanted a majority at the last review, and has had none.
+    pub(super) lacks_majority: bool,
+    /// The number of this node's jobs that are running.
+    running: usize,
+    /// The attempts on this node that hold their keys, whatever their owners know.
+    strays: BTreeSet<(LineId, JobId)>,
     /// The pairs of a peer and another one to which its current heads have been passed on.
     passed_on: BTreeSet<(NodeId, NodeId)>,
-    /// The peers to expect after a restart. Jobs that arrive later may name holders that have left in good order.
-    holders_at_start: Vec<NodeId>,
 }
 
 impl Serial {
     pub(super) fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
-        let summary = &ledger.tables.summary;
-        let holders = summary.holders.keys().filter(|holder| {
-            summary.count_placed(|placed| placed.is_open && placed.holders.contains(&holder.store))
-                > 0
-        });
-        self.holders_at_start = holders.map(|holder| holder.node.clone()).collect();
         let mut sweep = Sweep::open();
         while ledger.tables.summary.serial_jobs > 0 && !sweep.is_complete() {
             for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {
@@ -101,6 +103,12 @@ impl Serial {
         let Some(job) = old.or(new).map(|row| row.record.id) else {
             return;
         };
+        let count_running = |row: Option<&Row>| {
+            usize::from(
+                row.is_some_and(|row| row.is_owned && row.record.status.state == JobState::Running),
+            )
+        };
+        self.running = self.running + count_running(new) - count_running(old);
         let line = self.lines.entry(id).or_default();
         line.change(old, new, || self.round_trips.request());
         // The key has no charge yet if its job has returned through a restart, a retry or a takeover.
@@ -143,27 +151,8 @@ impl Serial {
     }
 
     /// Sends a peer all heads. They come before the greeting, which tells the peer that they are complete.
-    pub(super) fn connect(
-        &mut self,
-        ledger: &mut Ledger<'_>,
-        node: &NodeId,
-        incarnation: Incarnation,
-    ) {
+    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
         self.disconnect(node);
-        self.newcomers.remove(node, incarnation);
-        for asker in self.round_trips.askers() {
-            let introduction = Replication::HasPeer(node.clone(), incarnation);
-            ledger.effects.before_commit.send(asker, introduction);
-        }
-        // A node that has started during a partition does not know which nodes its side misses.
-        let mut absent = round_trips::absent_peers(ledger, self.newcomers.names());
-        absent.remove(node);
-        for absent in absent {
-            let known = ledger.peers.incarnation(&absent);
-            let incarnation = known.max(self.newcomers.incarnation(&absent));
-            let introduction = Replication::HasPeer(absent, incarnation.unwrap_or_default());
-            ledger.effects.before_commit.send(node, introduction);
-        }
         let heads = self
             .lines
             .iter()
@@ -223,7 +212,7 @@ impl Serial {
                 }
             }
             Replication::Absent(other) => {
-                if round_trips::may_have_forgotten(ledger, other) {
+                if may_have_forgotten(ledger, other) {
                     let answer = Replication::HasNotMet(other.clone());
                     ledger.effects.before_commit.send(node, answer);
                 }
@@ -232,7 +221,7 @@ impl Serial {
             Replication::HasNotMet(other) => self.round_trips.set_unmet(node, other),
             Replication::HeadsOfAbsent(other, heads)
                 if ledger.peers.is_awaited(other, ledger.moment.now)
-                    || self.newcomers.has(other) =>
+                    || self.working.contains(other) =>
             {
                 if self.outdated.insert(other.clone()) {
                     self.end_turns();
@@ -243,19 +232,12 @@ impl Serial {
                     }
                 }
             }
-            Replication::HasPeer(other, incarnation) => {
-                self.round_trips.set_met(node, other);
-                let is_new = self.newcomers.add(ledger, other, *incarnation);
-                if is_new {
-                    self.end_turns();
-                }
-            }
             Replication::Hello(Some(_)) => self.forget_outdated(node),
             Replication::Hello(None) => self.disconnect(node),
             Replication::Round(number) => {
                 let is_first = self.round_trips.receive_question(node, *number);
                 if is_first {
-                    self.introduce_peers(ledger, node);
+                    self.name_absent_owners(ledger, node);
                 }
             }
             Replication::RoundConfirmed(number) => self.round_trips.receive_answer(node, *number),
@@ -272,13 +254,9 @@ impl Serial {
         Some(self.lines.entry(id).or_default())
     }
 
-    /// Names the other nodes to a peer, which may not know that it misses them.
-    fn introduce_peers(&self, ledger: &mut Ledger<'_>, to: &NodeId) {
+    /// Names the absent owners of jobs to a peer, which may never have met them.
+    fn name_absent_owners(&self, ledger: &mut Ledger<'_>, to: &NodeId) {
         let output = &mut ledger.effects.before_commit;
-        for other in self.round_trips.peers().filter(|other| *other != to) {
-            let incarnation = ledger.peers.incarnation(other).unwrap_or_default();
-            output.send(to, Replication::HasPeer(other.clone(), incarnation));
-        }
         let with_own_heads = self.outdated.iter().filter(|node| {
             self.lines
                 .values()
@@ -315,30 +293,22 @@ impl Serial {
 
     /// Begins and ends turns. Call it after the inputs of a step, and before its offers.
     pub(super) fn review(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
-        self.newcomers.expire(ledger);
+        self.follow_strays(&ledger.moment.stray_attempts);
         if self.lines.is_empty() {
             self.unreviewed.clear();
+            self.awaiting_round.clear();
+            self.has_consent = false;
             return Ok(());
         }
-        while let Some(gone) = self
-            .outdated
-            .iter()
-            .filter(|node| !self.newcomers.has(node))
-            .find(|node| ledger.peers.has_lacked_store(node, ledger.moment.now))
-            .cloned()
-        {
-            self.forget_outdated(&gone);
-        }
+        self.follow_absent_nodes(ledger);
         for node in self.round_trips.find_hung(ledger) {
             let lines = self.lines.iter_mut();
             self.unreviewed
                 .extend(lines.filter_map(|(id, line)| line.ignore_copies_of(&node).then_some(*id)));
         }
-        let expected = self.holders_at_start.iter().chain(self.newcomers.names());
-        let confirmed = if self.round_trips.may_be_cut_off(ledger, expected) {
-            0
-        } else {
-            self.round_trips.confirmed()
+        let confirmed = match self.follow_lease(ledger) {
+            true => self.round_trips.confirmed(),
+            false => 0,
         };
         let awaiting = self
             .awaiting_round
@@ -347,7 +317,65 @@ impl Serial {
         for id in std::mem::take(&mut self.unreviewed) {
             self.review_line(ledger, id, confirmed)?;
         }
+        ledger.effects.wants_lease |=
+            self.running > 0 || !self.turns.is_empty() || !self.awaiting_round.is_empty();
         Ok(())
+    }
+
+    fn follow_strays(&mut self, strays: &BTreeSet<(LineId, JobId)>) {
+        let former = std::mem::replace(&mut self.strays, strays.clone());
+        for (id, job) in former.difference(strays) {
+            self.end_stop(*id, (STRAY_ORDER, *job));
+        }
+        for (id, job) in strays.difference(&former) {
+            self.begin_stop(*id, (STRAY_ORDER, *job));
+        }
+    }
+
+    /// Forgets the heads of the nodes that have been gone for the hold, once the voters say that they have stopped.
+    fn follow_absent_nodes(&mut self, ledger: &mut Ledger<'_>) {
+        let moment = ledger.moment;
+        let is_gone = |node: &&NodeId| ledger.peers.has_lacked_store(node, moment.now);
+        let gone: Vec<_> = self.outdated.iter().filter(is_gone).cloned().collect();
+        ledger.effects.wants_lease |= !gone.is_empty();
+        let turns = Turns {
+            ledger,
+            round_trips: &self.round_trips,
+        };
+        if moment.lease.may_take_over(&turns, moment.now).is_err() {
+            return;
+        }
+        let working = moment.lease.absent(&turns);
+        if working != self.working {
+            self.working = working;
+            self.end_turns();
+            self.unreviewed.extend(self.lines.keys());
+        }
+        for node in gone {
+            if !self.working.contains(&node) {
+                self.forget_outdated(&node);
+            }
+        }
+    }
+
+    /// Returns whether turns may begin, and ends them otherwise.
+    fn follow_lease(&mut self, ledger: &Ledger<'_>) -> bool {
+        let turns = Turns {
+            ledger,
+            round_trips: &self.round_trips,
+        };
+        let consent = ledger.moment.lease.may_begin(&turns, ledger.moment.now);
+        self.lacks_majority =
+            consent == Err(Obstacle::NoMajority) && !self.awaiting_round.is_empty();
+        let has_consent = consent.is_ok() && ledger.knows_peers();
+        let had_consent = std::mem::replace(&mut self.has_consent, has_consent);
+        // An absent node may have begun jobs after the last round, while it was this node's rival.
+        if !has_consent && !self.turns.is_empty()
+            || has_consent && !had_consent && !self.working.is_empty()
+        {
+            self.end_turns();
+        }
+        has_consent
     }
 
     fn review_line(&mut self, ledger: &Ledger<'_>, id: LineId, confirmed: u64) -> Result<()> {
@@ -358,6 +386,7 @@ impl Serial {
         line.has_backlog = line.has_several_jobs();
         self.backlogs += usize::from(line.has_backlog);
         let next = line.next_job();
+        let next = next.filter(|(job, _)| !line.may_run_on(&self.working, *job));
         let is_unused = line.is_unused();
         let current = line.turn.as_ref().map(|(_, place)| place.1);
         if current.is_some() {
@@ -423,8 +452,7 @@ impl Serial {
             send_heads(&mut ledger.effects.before_commit, node, &early);
             send_heads(&mut ledger.effects.after_commit, node, &late);
         }
-        self.round_trips
-            .send(ledger, &self.outdated, &self.newcomers);
+        self.round_trips.send(ledger, &self.outdated, &self.working);
     }
 
     fn remove(&mut self, id: LineId) {
@@ -493,5 +521,7 @@ fn send_heads(output: &mut Output, node: &NodeId, heads: &[(LineId, Option<Head>
     }
 }
 
+/// A worker's node does not know the order of its jobs. A stray attempt holds its key as a running job, at any place.
+const STRAY_ORDER: u64 = 0;
 /// Each key takes about 1.5 KiB of memory on every node.
 pub(super) const KEYS_MAX: usize = 250_000;

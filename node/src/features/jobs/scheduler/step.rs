@@ -14,7 +14,8 @@ use crate::features::jobs::guard::ScheduleGuard;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
 use crate::features::jobs::protocol::{JobMessage, NewJob, Order};
-use crate::features::jobs::sides::YieldingNodes;
+use crate::features::jobs::record::LineId;
+use crate::features::quorum::lease::Lease;
 
 /// Something that has happened since the last step.
 #[derive(Debug)]
@@ -67,10 +68,13 @@ pub(crate) struct Moment {
     pub(crate) awaits_links: bool,
     /// The number of peers with channels, whose inputs may still be queued. None during the first search for a peer.
     pub(crate) peer_count: Option<usize>,
-    /// Whether membership sees this node on the smaller side of a partition. A newly started scheduler cannot tell
-    /// by itself, because it has never met the missing peers.
-    pub(crate) is_in_minority: bool,
-    pub(crate) yielding: YieldingNodes,
+    /// Whether the node has seeds, and knows no peer.
+    pub(crate) is_stranded: bool,
+    pub(crate) lease: Arc<Lease>,
+    /// The known nodes that were built without jobs, and so get no channels.
+    pub(crate) without_jobs: Arc<BTreeSet<NodeId>>,
+    /// The serial attempts on this node that their owners may have lost sight of.
+    pub(crate) stray_attempts: BTreeSet<(LineId, JobId)>,
     /// Whether membership misses any node.
     pub(crate) misses_node: bool,
     /// None if schedules run without a check.
@@ -81,7 +85,7 @@ pub(crate) struct Moment {
 impl Moment {
     /// Whether this node reaches all nodes that it knows of.
     pub(super) fn is_cluster_whole(&self) -> bool {
-        !self.misses_node && !self.is_in_minority && !self.awaits_links
+        !self.misses_node && !self.is_stranded && !self.awaits_links
     }
 }
 
@@ -111,6 +115,8 @@ pub(crate) struct Effects {
     pub(crate) is_replicated: bool,
     /// Whether the hand-over has nothing more to do or to wait for.
     pub(crate) is_handed_over: bool,
+    /// Whether serial jobs need the node's lease.
+    pub(crate) wants_lease: bool,
     /// Whether all channels must restart, because the store has become another holder.
     pub(crate) restarts_channels: bool,
 }

@@ -22,8 +22,8 @@ use crate::features::jobs::protocol::{
     NewJob, Offer, Order, Outcome, Query, Replication, Report, WorkerProfile,
 };
 use crate::features::jobs::record::{Spec, Task};
-use crate::features::jobs::sides::YieldingNodes;
 use crate::features::jobs::status::Status;
+use crate::features::quorum::lease::Lease;
 
 const HOLD: Duration = Duration::from_secs(30);
 const HOUR: Duration = Duration::from_hours(1);
@@ -38,8 +38,8 @@ struct Cluster {
     unix: Duration,
     /// Whether membership knows of a further node, which is unreachable.
     misses_node: bool,
-    /// A node that takes no copies.
-    laptop: Option<usize>,
+    /// A node that has no lease.
+    without_majority: Option<usize>,
     /// Pairs of a sender and a receiver.
     links: BTreeSet<(usize, usize)>,
     /// The offers that the test has not looked at, each with whether its job is to run alone.
@@ -120,7 +120,7 @@ impl Cluster {
             now,
             unix: 20_000 * DAY,
             misses_node: false,
-            laptop: None,
+            without_majority: None,
             links: BTreeSet::new(),
             offers: Vec::new(),
             sent: Vec::new(),
@@ -206,8 +206,13 @@ impl Cluster {
             congested: BTreeSet::new(),
             awaits_links: false,
             peer_count: Some(0),
-            is_in_minority: false,
-            yielding: YieldingNodes::new(self.laptop.filter(|laptop| *laptop != node).map(name)),
+            is_stranded: false,
+            lease: Arc::new(match self.without_majority == Some(node) {
+                true => Lease::default(),
+                false => Lease::alone(),
+            }),
+            without_jobs: Arc::default(),
+            stray_attempts: BTreeSet::new(),
             misses_node: self.misses_node,
             guard: Default::default(),
         };

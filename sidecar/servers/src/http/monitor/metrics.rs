@@ -70,6 +70,8 @@ impl Collector for HttpState {
         to.gauge("peers", "Live peers", peers)?;
         let help = "1 if the node has seeds and no live peer, otherwise 0";
         to.gauge("alone", help, i64::from(self.node.alone().is_some()))?;
+        let help = "1 if the node reaches a majority of the voters, otherwise 0";
+        to.gauge("majority", help, i64::from(self.node.voters().has_majority))?;
         to.gauge("links", "Links to peers that are up", transport.links)?;
         let links = self.node.links();
         to.link_paths(&links)?;

@@ -37,7 +37,6 @@ use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
 
-// A misspelt `min_nodes` would allow two holders.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ClaimQuery {
@@ -45,9 +44,9 @@ struct ClaimQuery {
     scope: Option<Scope>,
     /// The time within which the holder must renew the claim, from 1 s to an hour. Defaults to 5 s.
     ttl: Option<ClaimTtl>,
-    /// How many nodes must reach each other while the claim is held.
-    #[schemars(extend("default" = 1))]
-    min_nodes: Option<Count<1, 1_024>>,
+    /// By default, the claim needs a majority of the cluster's voters. With 1, each side of a partition may have a
+    /// holder. A greater number needs the majority, and also so many live nodes.
+    min_nodes: Option<Count<0, 1_024>>,
     /// Whether to wait as a standby if the claim is taken.
     #[schemars(extend("default" = true))]
     wait: Option<bool>,

@@ -43,8 +43,14 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(checkup.faulty_key_sets.iter().flat_map(key_set));
     findings.extend(storage(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
+    findings.extend(checkup.majority_problem.as_deref().map(majority));
     findings.extend(claims(checkup));
     findings
+}
+
+fn majority(problem: &str) -> Finding {
+    fine("voters", format!("The {problem}."))
+        .fail("Bring the missing nodes back. `tidings voters` lists them.")
 }
 
 fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {

@@ -10,7 +10,7 @@ use tidings::config::{Net, SystemNet};
 
 use super::{Machines, is_refused, set_up, stop};
 use crate::cli::certificates::has_links;
-use crate::cli::process::Node;
+use crate::cli::process::{Node, printed};
 
 #[test]
 fn name_of_an_ephemeral_node_becomes_free_unless_it_renews() {
@@ -27,6 +27,8 @@ fn name_of_an_ephemeral_node_becomes_free_unless_it_renews() {
     let leaving = Node::of(machines.join(3, &token));
     has_links(&first, 2);
     stop(leaving);
+    let voters = printed(&["voters", "--http", &first.http]);
+    assert!(voters.contains("n1") && !voters.contains("n2"), "{voters}");
     let free = SystemNet.unix_time() + Duration::from_secs(22);
     is_refused(machines.join_as(4, "n3", &token), "has the name `n3`");
     for number in [5, 6] {

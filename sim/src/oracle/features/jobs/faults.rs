@@ -20,6 +20,8 @@ const CHANNEL_DELAY: Duration = Duration::from_millis(300);
 const CATCHING_UP: Duration = Duration::from_secs(5);
 /// The time in which a node notices that its disk has space again, and takes copies.
 const REFILLING: Duration = Duration::from_secs(13);
+/// How long an absent node may be running serial jobs.
+const TURN_MEMORY: Duration = Duration::from_secs(46);
 /// Nodes count time in whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
@@ -63,8 +65,8 @@ pub(super) struct Faults {
     has_had_hand_over: bool,
     pub(super) has_had_freeze: bool,
     removed: BTreeSet<usize>,
-    /// When a node has last started while another host was removed.
-    start_after_removal: Option<Duration>,
+    /// When a node has last had no majority.
+    majority_from: Duration,
     /// When the present node of each host has started.
     pub(super) starts: BTreeMap<usize, Duration>,
     /// Whether a node has ended while another one was frozen or did not reach it.
@@ -132,7 +134,7 @@ impl Faults {
             has_had_hand_over: false,
             has_had_freeze: false,
             removed: BTreeSet::new(),
-            start_after_removal: None,
+            majority_from: Duration::ZERO,
             starts: BTreeMap::new(),
             has_missed_departure: false,
             has_other_faults: !plan.expiring.is_empty(),
@@ -145,6 +147,7 @@ impl Faults {
     /// Takes note of an event, of the outages that have become due, and of whether it is calm.
     pub(super) fn observe(&mut self, event: &TraceEvent, truth: &GroundTruth) {
         let now = truth.at;
+        self.majority_from = truth.majority_from;
         if !self.full.is_empty() {
             self.last_full = Some(now);
         }
@@ -181,9 +184,6 @@ impl Faults {
                 }
                 self.starts.insert(host, now);
                 self.removed.remove(&host);
-                if !self.removed.is_empty() {
-                    self.start_after_removal = Some(now);
-                }
                 if let Some(lifetime) = self.lifetimes.get(&host) {
                     self.expiries
                         .push(now + *lifetime..now + *lifetime + SETTLE);
@@ -388,11 +388,19 @@ impl Faults {
         }
     }
 
-    /// Returns until when the serial jobs of a newly started node may wait for a removed node that
-    /// the new node's store still lists as a holder.
+    /// Returns until when serial jobs may wait for a removed node that has not given its lease back.
     pub(super) fn turns_wait_until(&self) -> Duration {
-        self.start_after_removal
-            .map_or(Duration::ZERO, |at| at + self.hold)
+        let is_abrupt = |ending: &&Ending| ending.saved != Saved::All || self.has_other_faults;
+        let of_removed = self
+            .endings
+            .iter()
+            .filter(|ending| self.removed.contains(&ending.host));
+        let last_end = of_removed.filter(is_abrupt).map(|ending| ending.at).max();
+        let last_start = self.starts.values().max().copied();
+        let known_from = last_end.map_or(Duration::ZERO, |at| {
+            at.max(last_start.unwrap_or(at)) + TURN_MEMORY
+        });
+        known_from.max(self.majority_from)
     }
 
     fn calm_periods(&self) -> impl Iterator<Item = Range<Duration>> {

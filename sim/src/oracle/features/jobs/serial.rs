@@ -82,12 +82,12 @@ impl Serial {
             .iter()
             .filter(|(other, history)| **other != number && history.shares_key(job));
         for (other_number, other) in others.clone() {
-            if let Some(run) = other
+            if other
                 .runs
                 .iter()
-                .find(|run| run.ended.is_none() || run.is_stopping)
+                .any(|run| run.ended.is_none() || run.is_stopping)
             {
-                if !self.may_overlap(job, other, run, faults, truth) {
+                if !Self::may_overlap(job, other, faults, truth) {
                     return Err(format!(
                         "job {other_number} with the same serial key is running"
                     ));
@@ -107,9 +107,9 @@ impl Serial {
             }
         }
         let runs = others.filter_map(|(_, other)| Some((other, other.runs.last()?)));
-        if let Some((last, run)) = runs.max_by_key(|(_, run)| run.number) {
+        if let Some((last, _)) = runs.max_by_key(|(_, run)| run.number) {
             tally.add("serial turn");
-            if !self.may_overlap(job, last, run, faults, truth) {
+            if !Self::may_overlap(job, last, faults, truth) {
                 tally.add("serial turn owed no overlap");
             }
             if last.precedes(job) && !self.may_be_overtaken(last, faults, truth) {
@@ -122,23 +122,11 @@ impl Serial {
         Ok(())
     }
 
-    fn may_overlap(
-        &self,
-        job: &History,
-        other: &History,
-        run: &Run,
-        faults: &Faults,
-        truth: &GroundTruth,
-    ) -> bool {
-        // Once a job has ended in the store, only its owner remembers that the job still holds its
-        // serial key, and only in memory.
-        let may_be_withdrawn = job.may_be_withdrawn() || other.may_be_withdrawn();
-        // An heir that does not know of an attempt repeats it, or lets the job expire.
-        let may_be_replaced = other.runs.len() > 1 || other.plan.ttl_ms.is_some();
-        may_be_withdrawn && !faults.was_calm(run.began..truth.at)
-            || may_be_replaced && faults.may_hide(run.began)
-            || self.may_lose_key(job, run.began, faults, truth)
-            || self.may_lose_key(other, run.began, faults, truth)
+    fn may_overlap(job: &History, other: &History, faults: &Faults, truth: &GroundTruth) -> bool {
+        let is_doubled = |job: &History| {
+            job.may_have_twin(faults, truth) || faults.has_restored_since(job.submits[0].at)
+        };
+        truth.may_have_two_majorities() || is_doubled(job) || is_doubled(other)
     }
 
     fn may_be_overtaken(&self, job: &History, faults: &Faults, truth: &GroundTruth) -> bool {

@@ -160,6 +160,13 @@ impl Line {
             > 0
     }
 
+    /// Whether one of these nodes has owned a job before it went missing, and so may have begun it.
+    pub(super) fn may_run_on(&self, nodes: &BTreeSet<NodeId>, job: JobId) -> bool {
+        self.heads.iter().any(|peer| {
+            nodes.contains(&peer.node) && peer.head.first_owned.is_some_and(|first| first.1 == job)
+        })
+    }
+
     /// Returns the job of this node that no other job holds up, and its round.
     pub(super) fn next_job(&self) -> Option<(JobId, u64)> {
         let (place, round) = self.owned.first_key_value()?;

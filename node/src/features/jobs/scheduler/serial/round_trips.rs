@@ -9,7 +9,6 @@ use std::time::Duration;
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
-use super::newcomers::{COUNT_MAX, Newcomers};
 use crate::features::jobs::protocol::Replication;
 use crate::features::jobs::scheduler::ledger::Ledger;
 
@@ -60,42 +59,17 @@ impl RoundTrips {
         awaited.map(|peer| peer.confirmed).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether this node may be on the smaller side of an outage that has not lasted for the hold yet, or may
-    /// not know what the other side runs. That side goes on with its jobs, so this side must wait.
-    pub(super) fn may_be_cut_off<'a>(
-        &self,
-        ledger: &'a Ledger<'_>,
-        expected: impl IntoIterator<Item = &'a NodeId>,
-    ) -> bool {
-        let moment = &ledger.moment;
-        let absent = absent_peers(ledger, expected);
-        let present = ledger.peers.connected().count() + 1;
-        !ledger.knows_peers()
-            || moment.yielding.is_smaller_side(present, absent.iter())
-            // A majority knows of each running job, so any half of the nodes includes a node that knows.
-            || !absent.is_empty() && 2 * self.count_witnesses(ledger, &absent) < present + absent.len()
-            || (moment.awaits_links || moment.is_in_minority)
-                && ledger.peers.is_within_first_hold(moment.now)
-    }
-
-    /// Counts the stores, including this one, that answer rounds and have all heads that the absent nodes sent them.
-    fn count_witnesses(&self, ledger: &Ledger<'_>, absent: &BTreeSet<NodeId>) -> usize {
-        let is_witness = |peer: &&Peer| !peer.is_hung && peer.unmet.is_disjoint(absent);
-        let remembers = !absent.iter().any(|node| may_have_forgotten(ledger, node));
-        self.peers.values().filter(is_witness).count() + usize::from(remembers)
+    /// Whether a peer answers rounds, and has all heads that an absent node has sent it.
+    pub(super) fn is_witness(&self, node: &NodeId, absent: &NodeId) -> bool {
+        let peer = self.peers.get(node);
+        peer.is_some_and(|peer| !peer.is_hung && !peer.unmet.contains(absent))
     }
 
     pub(super) fn set_unmet(&mut self, node: &NodeId, other: &NodeId) {
         if let Some(peer) = self.peers.get_mut(node)
-            && peer.unmet.len() < COUNT_MAX
+            && peer.unmet.len() < UNMET_MAX
         {
             peer.unmet.insert(other.clone());
-        }
-    }
-
-    pub(super) fn set_met(&mut self, node: &NodeId, other: &NodeId) {
-        if let Some(peer) = self.peers.get_mut(node) {
-            peer.unmet.remove(other);
         }
     }
 
@@ -124,6 +98,9 @@ impl RoundTrips {
 
     pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
         self.peers.insert(node.clone(), Peer::default());
+        for peer in self.peers.values_mut() {
+            peer.unmet.remove(node);
+        }
         if self.last > 0 {
             ledger
                 .effects
@@ -138,12 +115,6 @@ impl RoundTrips {
 
     pub(super) fn peers(&self) -> impl Iterator<Item = &NodeId> {
         self.peers.keys()
-    }
-
-    /// Returns the peers that have begun a round on their present channels.
-    pub(super) fn askers(&self) -> impl Iterator<Item = &NodeId> {
-        let peers = self.peers.iter();
-        peers.filter_map(|(node, peer)| peer.has_asked.then_some(node))
     }
 
     /// Returns whether this is the peer's first question on its channel.
@@ -166,17 +137,20 @@ impl RoundTrips {
         }
     }
 
+    /// A new round asks for the heads of the `working` nodes, and of the awaited ones among the former peers and the
+    /// `outdated`.
     pub(super) fn send(
         &mut self,
         ledger: &mut Ledger<'_>,
         outdated: &BTreeSet<NodeId>,
-        newcomers: &Newcomers,
+        working: &BTreeSet<NodeId>,
     ) {
         let begins = std::mem::take(&mut self.is_requested);
         let mut absent = BTreeSet::new();
         if begins {
-            absent = absent_peers(ledger, outdated);
-            absent.extend(newcomers.names().cloned());
+            let known = outdated.iter().chain(ledger.peers.known());
+            let awaited = known.filter(|node| ledger.peers.is_awaited(node, ledger.moment.now));
+            absent.extend(awaited.chain(working).cloned());
             self.last += 1;
             self.began = Some(ledger.moment.now);
         }
@@ -206,22 +180,7 @@ impl RoundTrips {
     }
 }
 
-/// Whether this store may have had the heads of an absent node before it was opened, and has not got them again.
-pub(super) fn may_have_forgotten(ledger: &Ledger<'_>, node: &NodeId) -> bool {
-    ledger.peers.is_within_first_hold(ledger.moment.now) && ledger.peers.incarnation(node).is_none()
-}
-
-/// Returns the nodes that are awaited, among the former peers and these others.
-pub(super) fn absent_peers<'a>(
-    ledger: &'a Ledger<'_>,
-    others: impl IntoIterator<Item = &'a NodeId>,
-) -> BTreeSet<NodeId> {
-    let known = others.into_iter().chain(ledger.peers.known());
-    known
-        .filter(|node| ledger.peers.is_awaited(node, ledger.moment.now))
-        .cloned()
-        .collect()
-}
-
+/// Only a faulty peer names more.
+const UNMET_MAX: usize = 4_096;
 /// The hold may be zero, but a peer needs time to answer.
 const SILENCE_MIN: Duration = Duration::from_secs(10);

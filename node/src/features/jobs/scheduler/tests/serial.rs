@@ -103,22 +103,16 @@ fn serial_job_of_a_crashed_owner_keeps_its_place() {
 }
 
 #[test]
-fn smaller_side_begins_no_turn_within_the_hold() {
+fn side_without_a_majority_begins_no_turn_however_long_it_waits() {
     let mut cluster = with_workers(3);
     cluster.isolate(0);
+    cluster.without_majority = Some(0);
     let [lonely, other] = [0, 1].map(|node| cluster.receipt(node, turn("a"), None).id);
-    assert_eq!(offered(&cluster), [other]);
     cluster.pass(2 * HOLD);
+    assert_eq!(offered(&cluster), [other]);
+    cluster.without_majority = None;
+    cluster.run();
     assert_eq!(offered(&cluster), [other, lonely]);
-}
-
-#[test]
-fn server_does_not_wait_for_a_laptop_but_the_laptop_waits() {
-    let mut cluster = with_workers(2);
-    cluster.laptop = Some(1);
-    cluster.isolate(1);
-    let [_, on_server] = [1, 0].map(|node| cluster.receipt(node, single_turn(), None).id);
-    assert_eq!(offered(&cluster), [on_server]);
 }
 
 #[test]
@@ -145,50 +139,6 @@ fn two_majorities_that_share_a_node_do_not_overlap() {
         cluster.receipt(node, single_turn(), None).id
     });
     assert_eq!(offered(&cluster), [first]);
-}
-
-#[test]
-fn restarted_node_with_too_few_witnesses_waits_only_for_the_hold() {
-    let mut cluster = with_workers(3);
-    cluster.restart(2);
-    cluster.link(1..3);
-    cluster.add_worker(2, 1);
-    let id = cluster.receipt(2, single_turn(), None).id;
-    assert_eq!(offered(&cluster), []);
-    cluster.pass(2 * HOLD);
-    assert_eq!(offered(&cluster), [id]);
-}
-
-#[test]
-fn job_of_a_node_that_has_left_and_returned_out_of_reach_holds_its_key() {
-    let mut cluster = with_workers(4);
-    cluster.restart(2);
-    see_leave(&mut cluster, 0, 2);
-    cluster.link(1..4);
-    cluster.add_worker(2, 1);
-    let [first, second] = [2, 0].map(|node| cluster.receipt(node, single_turn(), None).id);
-    assert_eq!(offered(&cluster), [first]);
-    cluster.link(0..4);
-    cluster.answer(2, done());
-    assert_eq!(offered(&cluster), [second]);
-}
-
-#[test]
-fn job_of_a_node_that_joins_late_and_out_of_reach_holds_its_key_for_the_hold() {
-    let mut cluster = Cluster::unlinked(4);
-    cluster.link([0, 1, 3]);
-    cluster.add_worker(0, 1);
-    cluster.submit(single_turn());
-    cluster.answer(0, done());
-    cluster.pass(2 * HOLD);
-
-    cluster.restart(2);
-    cluster.link(1..4);
-    cluster.add_worker(2, 1);
-    let [first, second] = [2, 0].map(|node| cluster.receipt(node, single_turn(), None).id);
-    assert_eq!(offered(&cluster), [first]);
-    cluster.pass(HOLD);
-    assert_eq!(offered(&cluster), [first, second]);
 }
 
 #[test]
@@ -248,17 +198,4 @@ fn serial_keys_of_one_client_leave_a_reserve_for_others_and_are_freed_with_their
     assert_eq!(other.held(Resource::SerialKeys), 1);
     cluster.answer(0, done());
     assert_eq!(other.held(Resource::SerialKeys), 0);
-}
-
-#[test]
-fn new_node_learns_that_its_side_is_the_smaller_one() {
-    let mut cluster = Cluster::unlinked(5);
-    cluster.link(1..5);
-    cluster.isolate(1);
-    cluster.link(0..2);
-    cluster.add_worker(0, 1);
-    let job = cluster.submit(single_turn());
-    assert_eq!(offered(&cluster), []);
-    cluster.pass(2 * HOLD);
-    assert_eq!(offered(&cluster), [job]);
 }
