@@ -28,7 +28,7 @@ export interface SubmitOptions extends CallOptions {
   attempts?: number | undefined;
   /** The wait after the first failure, which then doubles. The default is 1 s. */
   backoff?: number | undefined;
-  /** How long the job waits for a worker. The default is a day. */
+  /** How long the job waits for a worker. By default there is no limit. */
   ttl?: number | undefined;
   /** How long a worker may have the job without reporting progress. By default there is no limit. */
   deadline?: number | undefined;

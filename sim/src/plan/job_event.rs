@@ -170,7 +170,7 @@ impl Submission {
             copies: self.copies.try_into().ok()?,
             attempts: self.attempts.try_into().ok()?,
             backoff: time(self.backoff_ms).try_into().ok()?,
-            ttl: ttl.unwrap_or(Ok(JobOptions::default().ttl)).ok()?,
+            ttl: ttl.transpose().ok()?,
             deadline: deadline.transpose().ok()?,
         })
     }

@@ -176,7 +176,7 @@ pub struct JobInfo {
     pub submitted: Duration,
     /// When its state last changed.
     pub changed: Duration,
-    /// When it expires, if it is waiting.
+    /// When it expires, if it is waiting and has a TTL.
     pub expires: Option<Duration>,
     /// Whether it is waiting for the end of a backoff or a delay, so that no worker can get it yet.
     pub is_in_backoff: bool,

@@ -25,8 +25,8 @@ pub struct JobOptions {
     /// value. Default 1 s, at most a day.
     pub backoff: Time<0, DAY_MS>,
     /// How long the job waits for a worker before it expires. The time begins again with each retry.
-    /// Default 1 day, at most 30 days.
-    pub ttl: Time<1, { 30 * DAY_MS }>,
+    /// At most 30 days. Default none: the job waits until a worker takes it.
+    pub ttl: Option<Time<1, { 30 * DAY_MS }>>,
     /// How long a worker may have the job without [reporting progress](crate::jobs::Job::progress).
     /// After that, the attempt has failed. Default none: the job stays while its worker lives.
     pub deadline: Option<Time<1, { 30 * DAY_MS }>>,
@@ -39,7 +39,7 @@ impl Default for JobOptions {
             copies: Count::MAX,
             attempts: Count::of::<5>(),
             backoff: Time::of_ms::<1_000>(),
-            ttl: Time::of_ms::<DAY_MS>(),
+            ttl: None,
             deadline: None,
         }
     }

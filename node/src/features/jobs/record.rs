@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{Scope, Topic};
 
+use super::config::DAY_MS;
 use super::id::{JobId, fingerprint};
 use super::info::{JobInfo, JobState, ScheduleHistory};
 use super::notes::Notes;
@@ -45,6 +46,7 @@ pub(crate) struct Spec {
     pub(super) copies: u8,
     pub(super) attempts: u32,
     pub(super) backoff_ms: u64,
+    /// [`NO_TTL_MS`] for a job that does not expire.
     pub(super) ttl_ms: u64,
     pub(super) extras: Extras,
 }
@@ -168,11 +170,17 @@ impl Spec {
             copies: options.copies.get() as u8,
             attempts: options.attempts.get() as u32,
             backoff_ms: options.backoff.get().as_millis() as u64,
-            ttl_ms: options.ttl.get().as_millis() as u64,
+            ttl_ms: options
+                .ttl
+                .map_or(NO_TTL_MS, |ttl| ttl.get().as_millis() as u64),
             extras: options.deadline.map_or(Extras::None, |time| {
                 Extras::DeadlineMs(time.get().as_millis() as u64)
             }),
         }
+    }
+
+    pub(super) fn ttl_ms(&self) -> Option<u64> {
+        (self.ttl_ms != NO_TTL_MS).then_some(self.ttl_ms)
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
@@ -219,13 +227,16 @@ impl Spec {
     }
 
     /// Whether two specs are equal apart from their submitters.
+    ///
+    /// Release 0.6 gives a job without a TTL one of a day. These two count as equal, because the same declaration
+    /// would otherwise resume a paused schedule after an upgrade.
     pub(super) fn has_options_of(&self, other: &Self) -> bool {
-        let submitter = other.submitter.clone();
-        *other
-            == Self {
-                submitter,
-                ..self.clone()
-            }
+        let options = |spec: &Self| Self {
+            submitter: None,
+            ttl_ms: spec.ttl_ms().unwrap_or(DAY_MS),
+            ..spec.clone()
+        };
+        options(self) == options(other)
     }
 
     pub(super) fn identity(&self) -> Option<&str> {
@@ -392,7 +403,7 @@ impl Record {
                 .collect(),
             submitted: Duration::from_micros(status.order),
             changed: Duration::from_millis(status.changed_ms),
-            expires: (is_waiting && !id.is_schedule())
+            expires: (is_waiting && !id.is_schedule() && spec.ttl_ms().is_some())
                 .then(|| Duration::from_millis(status.expires_ms)),
             is_in_backoff: is_waiting && status.delay_ms > 0,
             serial: spec.serial().map(Into::into),
@@ -478,4 +489,6 @@ pub(super) fn shorten(text: &str) -> String {
 /// Answers between nodes have no field for the job that blocks a serial key. So the progress of a waiting job carries
 /// this prefix, followed by the id of the blocking job.
 pub(super) const WAITS_FOR: &str = "waits for job ";
+/// A thousand years. Nodes of release 0.6 need a TTL in each record, and can still show this one as a date.
+const NO_TTL_MS: u64 = 365_000 * DAY_MS;
 const TEXT_BYTES_MAX: usize = 2_048;

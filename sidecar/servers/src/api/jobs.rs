@@ -74,7 +74,7 @@ pub struct JobAnswer {
     pub submitted_ms: u64,
     /// When its state last changed.
     pub changed_ms: u64,
-    /// When it expires, if it is waiting.
+    /// When it expires, if it is waiting and has a TTL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
     /// The last progress report of the running attempt, or of the one that has postponed the job.

@@ -56,7 +56,7 @@ pub(crate) fn read(headers: &Headers) -> Result<SubmitOptions, String> {
         copies: count(headers, COPIES)?.unwrap_or(default.copies),
         attempts: count(headers, ATTEMPTS)?.unwrap_or(default.attempts),
         backoff: parse(headers, BACKOFF)?.unwrap_or(default.backoff),
-        ttl: parse(headers, TTL)?.unwrap_or(default.ttl),
+        ttl: parse(headers, TTL)?,
         deadline: parse(headers, DEADLINE)?,
     });
     options.is_key_new = parse(headers, KEY_IS_NEW)?.unwrap_or_default();

@@ -55,7 +55,7 @@ pub(crate) struct SubmitArgs {
     /// times this value [default: 1s]
     #[arg(long, value_name = "TIME")]
     backoff: Option<Time<0, DAY_MS>>,
-    /// How long the job waits for a worker before it expires, up to 30 days [default: 1day]
+    /// How long the job waits for a worker before it expires, up to 30 days [default: no limit]
     #[arg(long, value_name = "TIME")]
     ttl: Option<Time<1, { 30 * DAY_MS }>>,
     /// How long a worker may have the job without reporting progress, up to 30 days [default: no limit]

@@ -12,6 +12,7 @@ use tracing::warn;
 use self::limits::Limits;
 use self::outages::Outages;
 use super::ledger::Ledger;
+use crate::features::jobs::config::DAY_MS;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::placement::Event;
 use crate::features::jobs::record::Record;
@@ -133,13 +134,14 @@ impl Retention {
 }
 
 /// Forgets a job. For a holder that has not heard of its end, the record stays until the TTL has passed,
-/// because the submitter may be waiting there for the result.
+/// or for a day without a TTL, because the submitter may be waiting there for the result.
 fn purge(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
     let status = &old.record.status;
     let now_ms = ledger.time.earliest_ms;
+    let ttl_ms = old.record.spec.ttl_ms().unwrap_or(DAY_MS);
     let until_ms = status
         .expires_ms
-        .min(status.changed_ms.saturating_add(old.record.spec.ttl_ms));
+        .min(status.changed_ms.saturating_add(ttl_ms));
     let unaware = ledger.unaware_holders(&old.record)?;
     let wait_ms = match unaware.first().filter(|_| until_ms > now_ms) {
         Some(holder) if ledger.peers.is_present(holder) => 1_000,

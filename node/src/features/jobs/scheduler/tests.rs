@@ -86,6 +86,11 @@ fn job() -> NewJob {
     job_of("", "work")
 }
 
+fn with_ttl_of_a_day(mut job: NewJob) -> NewJob {
+    Arc::make_mut(&mut job.spec).ttl_ms = DAY.as_millis() as u64;
+    job
+}
+
 fn worker(slots: usize) -> WorkerProfile {
     WorkerProfile {
         scope: Default::default(),

@@ -62,7 +62,7 @@ struct SubmitQuery {
     attempts: Option<Count<1, 1_000>>,
     /// The wait after the first failure, which doubles with each further one. Defaults to 1 s.
     backoff: Option<Time<0, DAY_MS>>,
-    /// How long the job waits for a worker. Defaults to a day.
+    /// How long the job waits for a worker. Defaults to no limit.
     ttl: Option<Lifetime>,
     /// How long a worker may have the job without reporting progress. Defaults to no limit.
     deadline: Option<Lifetime>,
@@ -258,7 +258,7 @@ impl SubmitQuery {
             copies: self.copies.unwrap_or(of_headers.copies),
             attempts: self.attempts.unwrap_or(of_headers.attempts),
             backoff: self.backoff.unwrap_or(of_headers.backoff),
-            ttl: self.ttl.unwrap_or(of_headers.ttl),
+            ttl: self.ttl.or(of_headers.ttl),
             deadline: self.deadline.or(of_headers.deadline),
         }
     }

@@ -36,7 +36,7 @@ pub(crate) struct SubmitJobArguments {
     /// The number of failed attempts after which the job stays failed. Default 5.
     #[schemars(range(min = 1, max = 1000))]
     pub(crate) attempts: Option<u64>,
-    /// How long the job waits for a worker before it expires. Default a day, at most 30 days.
+    /// How long the job waits for a worker before it expires, at most 30 days. Default no limit.
     pub(crate) ttl_seconds: Option<u64>,
     /// How long a worker may have the job without reporting progress. Default no limit.
     pub(crate) deadline_seconds: Option<u64>,

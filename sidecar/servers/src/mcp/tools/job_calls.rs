@@ -275,7 +275,7 @@ fn options(given: &SubmitJobArguments) -> Result<JobOptions, ToolError> {
     Ok(JobOptions {
         key: given.key.clone(),
         attempts: attempts.unwrap_or(default.attempts),
-        ttl: ttl.unwrap_or(default.ttl),
+        ttl,
         deadline: convert("deadline_seconds", deadline)?,
         ..default
     })

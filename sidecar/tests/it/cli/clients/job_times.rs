@@ -85,6 +85,16 @@ fn same_declaration_keeps_the_next_run_and_a_pause() {
 }
 
 #[test]
+fn only_a_job_with_a_ttl_expires() {
+    let node = Node::start(&[]);
+    let expires = |options: &[&str]| {
+        let id = run(&node, &[&["submit", "a", "x"], options].concat());
+        json(&node, &["show", &id])["expires_ms"].is_u64()
+    };
+    assert_eq!([expires(&[]), expires(&["--ttl=1d"])], [false, true]);
+}
+
+#[test]
 fn clean_up_names_schedules_or_spares_them() {
     let node = Node::start(&[]);
     run(&node, &["submit", "a", "x"]);

@@ -1,11 +1,22 @@
 use super::*;
 
 #[test]
+fn job_without_a_ttl_waits_for_its_worker() {
+    let mut cluster = Cluster::new(2);
+    let id = cluster.submit(job());
+    for _ in 0..3 {
+        cluster.pass(400 * DAY);
+    }
+    cluster.add_worker(1, 1);
+    assert_eq!(cluster.state(0, id), Some(JobState::Running));
+}
+
+#[test]
 fn the_ttl_begins_when_a_delayed_job_can_go_to_a_worker() {
     let mut cluster = Cluster::new(1);
     let id = cluster.submit(NewJob {
         due: Some(Due::After(10 * DAY)),
-        ..job()
+        ..with_ttl_of_a_day(job())
     });
     for (time, state) in [
         (12 * DAY, Some(JobState::Waiting)),
@@ -22,7 +33,7 @@ fn the_ttl_begins_when_a_delayed_job_can_go_to_a_worker() {
 fn a_wrong_clock_expires_no_job() {
     for seconds in [5, 65] {
         let mut cluster = Cluster::new(1);
-        let id = cluster.submit(job());
+        let id = cluster.submit(with_ttl_of_a_day(job()));
         cluster.unix += 2 * DAY;
         cluster.pass(Duration::from_secs(seconds));
         cluster.unix -= 2 * DAY;
@@ -35,7 +46,7 @@ fn a_wrong_clock_expires_no_job() {
 fn the_ttl_stands_still_while_the_node_sleeps_or_is_stopped() {
     for is_stopped in [false, true] {
         let mut cluster = Cluster::new(1);
-        let id = cluster.submit(job());
+        let id = cluster.submit(with_ttl_of_a_day(job()));
         for outage in [HOUR, 3 * DAY, 3 * DAY] {
             cluster.pass(7 * HOUR);
             cluster.now += outage;

@@ -148,6 +148,21 @@ fn a_cancellation_pauses_a_schedule_and_a_retry_resumes_it() {
 }
 
 #[test]
+fn paused_schedule_of_release_0_6_stays_paused_and_loses_its_ttl_when_it_is_declared_again() {
+    let mut cluster = Cluster::new(1);
+    cluster.receipt(0, with_ttl_of_a_day(recurring(7 * DAY, "")), Some(SCHEDULE));
+    cluster.change(0, SCHEDULE, JobAction::Cancel);
+    let declaration = Query::Replace(SCHEDULE, recurring(7 * DAY, "").into());
+    cluster.tell(0, JobMessage::Query(1, declaration));
+    assert_eq!(cluster.state(0, SCHEDULE), Some(JobState::Cancelled));
+    cluster.change(0, SCHEDULE, JobAction::Retry);
+    cluster.pass(8 * DAY);
+    cluster.pass(3 * DAY);
+    cluster.add_worker(0, 1);
+    assert_eq!(cluster.offers.len(), 1);
+}
+
+#[test]
 fn a_run_that_no_worker_has_had_ends_with_its_schedule() {
     for action in [JobAction::Cancel, JobAction::Delete] {
         let mut cluster = Cluster::new(1);
