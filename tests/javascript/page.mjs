@@ -194,7 +194,7 @@ async function schedules(page) {
   await shows(page, "#job-facts", "digest: every 150 minNext run");
   await page.getByRole("button", { name: "Run now" }).click();
   await shows(page, "#job-facts", "Attempt1");
-  await fetch(cluster.url(1, "/v1/jobs/delete?topic=report&state=waiting&keep_schedules=true"), { method: "POST" });
+  await fetch(cluster.url(1, "/v1/jobs/delete?topic=report&state=waiting"), { method: "POST" });
   await shows(page, "#job-facts", "last run cancelled");
   await press("Delete job", "accept");
   await shows(page, "#no-job");

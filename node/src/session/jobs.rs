@@ -303,7 +303,7 @@ impl Jobs {
     }
 
     /// Changes all jobs of the matching topics that are in this state. Without a state, it cancels waiting
-    /// and running jobs, retries failed and expired ones, and deletes those that have ended.
+    /// and running jobs, retries failed and expired ones, and deletes those that have ended. It spares schedules.
     ///
     /// This is not a transaction. If the future is dropped, the remaining jobs stay unchanged.
     ///

@@ -50,5 +50,6 @@ async def test_schedule_runs_now_shows_its_runs_and_is_spared(servers):
         assert len(schedule.runs.next) == 3
         await agent.job((await schedule.run_now()).id).result()
         assert (await schedule.info()).runs.last_outcome == "done"
-        assert (await agent.cancel_jobs("yearly", keep_schedules=True)).count == 0
-        assert (await agent.cancel_jobs("yearly")).schedules == [tidings.ChangedSchedule(schedule.id, "yearly", "n")]
+        assert (await agent.cancel_jobs("yearly")).count == 0
+        changes = await agent.cancel_jobs("yearly", keep_schedules=False)
+        assert changes.schedules == [tidings.ChangedSchedule(schedule.id, "yearly", "n")]

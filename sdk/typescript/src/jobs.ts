@@ -51,7 +51,7 @@ export interface ChangeJobsOptions extends CallOptions {
   state?: JobState | undefined;
   /** Only counts the jobs. */
   dryRun?: boolean | undefined;
-  /** Leaves schedules as they are. */
+  /** Leaves schedules as they are. The default is true. */
   keepSchedules?: boolean | undefined;
 }
 
@@ -280,7 +280,7 @@ export async function changeJobs(
   requests: Requests,
   action: "cancel" | "retry" | "delete",
   pattern: string,
-  { state, dryRun, keepSchedules, timeout, signal, ...others }: ChangeJobsOptions,
+  { state, dryRun, keepSchedules = true, timeout, signal, ...others }: ChangeJobsOptions,
 ): Promise<JobChanges> {
   // A misspelt `dryRun` or `state` would destroy jobs.
   const [unknown] = Object.keys(others);

@@ -45,7 +45,7 @@ test("a schedule runs now, shows its runs, and is spared", async (t) => {
   assert.equal(schedule.runs.next.length, 3);
   await agent.job((await schedule.runNow()).id).result(PATIENCE);
   assert.equal((await schedule.info()).runs.lastOutcome, "done");
-  assert.equal((await agent.cancelJobs("hourly", { keepSchedules: true })).count, 0);
-  const { scheduleCount, schedules } = await agent.cancelJobs("hourly");
+  assert.equal((await agent.cancelJobs("hourly")).count, 0);
+  const { scheduleCount, schedules } = await agent.cancelJobs("hourly", { keepSchedules: false });
   assert.deepEqual([scheduleCount, schedules], [1, [{ id: schedule.id, topic: "hourly", name: "n" }]]);
 });

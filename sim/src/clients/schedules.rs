@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidings::jobs::{Job, JobAction, JobState, Schedule, SubmitOptions};
+use tidings::jobs::{BulkChange, Job, JobAction, JobState, Schedule, SubmitOptions};
 use tidings::{Inbox, Message, Session, SessionOptions};
 use tokio::time::timeout;
 
@@ -65,13 +65,13 @@ pub(crate) async fn delete_all(clients: JobClients) {
     };
     let jobs = session.jobs();
     // A schedule whose owner is gone cannot be deleted before the takeover.
-    let _ = jobs
-        .change_all(
-            JobAction::Delete,
-            plan::pattern(TOPIC),
-            Some(JobState::Waiting),
-        )
-        .await;
+    let mut bulk = BulkChange::new(
+        JobAction::Delete,
+        plan::pattern(TOPIC),
+        Some(JobState::Waiting),
+    );
+    bulk.keeps_schedules = false;
+    let _ = jobs.change_many(bulk).await;
 }
 
 async fn run(clients: JobClients, job: Job) {

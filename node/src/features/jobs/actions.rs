@@ -25,7 +25,7 @@ pub struct BulkChange {
     pub state: Option<JobState>,
     /// Whether to only count the jobs. Default false.
     pub is_dry_run: bool,
-    /// Whether schedules stay as they are. Their runs are ordinary jobs. Default false.
+    /// Whether schedules stay as they are. Their runs are ordinary jobs. Default true.
     pub keeps_schedules: bool,
 }
 
@@ -170,14 +170,14 @@ impl JobChanges {
 }
 
 impl BulkChange {
-    /// Creates a change of the jobs in this state, including schedules.
+    /// Creates a change of the jobs in this state, which spares schedules.
     pub fn new(action: JobAction, pattern: Pattern, state: Option<JobState>) -> Self {
         Self {
             action,
             pattern,
             state,
             is_dry_run: false,
-            keeps_schedules: false,
+            keeps_schedules: true,
         }
     }
 

@@ -470,7 +470,7 @@ class Agent:
         *,
         state: JobState | None = None,
         dry_run: bool = False,
-        keep_schedules: bool = False,
+        keep_schedules: bool = True,
         timeout: float | None = None,
     ) -> JobChanges:
         """Cancels the jobs of a pattern, by default the waiting and running ones. Only `timeout` limits the call."""
@@ -482,7 +482,7 @@ class Agent:
         *,
         state: JobState | None = None,
         dry_run: bool = False,
-        keep_schedules: bool = False,
+        keep_schedules: bool = True,
         timeout: float | None = None,
     ) -> JobChanges:
         """Retries the jobs of a pattern, by default the failed and expired ones. Only `timeout` limits the call."""
@@ -494,7 +494,7 @@ class Agent:
         *,
         state: JobState | None = None,
         dry_run: bool = False,
-        keep_schedules: bool = False,
+        keep_schedules: bool = True,
         timeout: float | None = None,
     ) -> JobChanges:
         """Deletes the jobs of a pattern, by default the ones that have ended. Only `timeout` limits the call."""

@@ -384,9 +384,13 @@ pub struct ChangeJobs {
     /// Only counts the jobs.
     #[serde(default)]
     pub dry_run: bool,
-    /// Leaves schedules as they are. Without this, a schedule counts as waiting, or as cancelled while it is paused.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Leaves schedules as they are. With false, a schedule counts as waiting, or as cancelled while it is paused.
+    #[serde(default = "keeps_schedules")]
     pub keep_schedules: bool,
+}
+
+fn keeps_schedules() -> bool {
+    true
 }
 
 impl Request for ChangeJobs {

@@ -18,7 +18,7 @@ use crate::cli::output;
 #[derive(Debug, Args)]
 pub(crate) struct ChangeArgs {
     /// The id of the job, which may be on any node
-    #[arg(required_unless_present = "all", conflicts_with_all = ["all", "state", "dry_run", "keep_schedules"])]
+    #[arg(required_unless_present = "all", conflicts_with_all = ["all", "state", "dry_run", "include_schedules", "keep_schedules"])]
     id: Option<JobId>,
     /// Change the jobs of all topics that match this pattern, and print their number. The command
     /// takes as long as it needs, and fails if a node has not answered
@@ -30,8 +30,11 @@ pub(crate) struct ChangeArgs {
     /// With --all: only count the jobs
     #[arg(long, requires = "all")]
     dry_run: bool,
-    /// With --all: leave schedules as they are
-    #[arg(long, requires = "all")]
+    /// With --all: also change schedules. A schedule counts as waiting, or as cancelled while it is paused
+    #[arg(long, requires = "all", conflicts_with = "keep_schedules")]
+    include_schedules: bool,
+    /// With --all: leave schedules as they are, which is the default
+    #[arg(long, requires = "all", hide = true)]
     keep_schedules: bool,
     /// Print the job or the counts as JSON
     #[arg(long)]
@@ -61,7 +64,7 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
         topic: args.all.context("name a job, or a pattern with --all")?,
         state: args.state,
         dry_run: args.dry_run,
-        keep_schedules: args.keep_schedules,
+        keep_schedules: args.keep_schedules || !args.include_schedules,
     });
     let changes: JobChangesAnswer = requests.ask(request("change", asked.to_string())?).await?;
     output::write_stdout(match (args.json, args.dry_run) {
@@ -69,11 +72,11 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
         (false, true) => format!("would {verb} {}\n", summary(&changes)),
         (false, false) => format!("{participle} {}\n", summary(&changes)),
     })?;
-    if args.dry_run && changes.schedule_count.is_some() {
-        output::write_stderr("add --keep-schedules to leave the schedules as they are");
-    }
     if changes.count + changes.skipped == 0 && args.state.is_none() {
         output::write_stderr(format_args!("without --state, this takes only {states}"));
+    }
+    if changes.count + changes.skipped == 0 && !args.include_schedules {
+        output::write_stderr("without --include-schedules, this leaves schedules as they are");
     }
     if changes.skipped > 0 {
         output::write_stderr(format_args!(

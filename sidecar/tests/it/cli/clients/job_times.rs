@@ -95,14 +95,17 @@ fn only_a_job_with_a_ttl_expires() {
 }
 
 #[test]
-fn clean_up_names_schedules_or_spares_them() {
+fn clean_up_spares_schedules_unless_it_is_asked_for_them() {
     let node = Node::start(&[]);
     run(&node, &["submit", "a", "x"]);
     let id = run(&node, &["submit", "a", "x", "--name=digest", "--every=1h"]);
-    let delete = |option| run(&node, &["delete", "--all=>", "--state=waiting", option]);
-    assert!(delete("--dry-run").contains("2 jobs\nincluding the schedule digest on a"));
-    assert_eq!(delete("--keep-schedules"), "deleted 1 job");
-    assert_eq!(json(&node, &["delete", &id])["state"], "waiting");
+    assert_eq!(run(&node, &["cancel", "--all=>"]), "cancelled 1 job");
+    run(&node, &["cancel", &id]);
+    let delete = |options: &[&str]| run(&node, &[&["delete", "--all=>"], options].concat());
+    assert_eq!(delete(&[]), "deleted 1 job");
+    assert_eq!(delete(&["--keep-schedules"]), "deleted 0 jobs");
+    let deleted = delete(&["--include-schedules"]);
+    assert!(deleted.contains("1 job\nincluding the schedule digest on a"));
 }
 
 #[test]
