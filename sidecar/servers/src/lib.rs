@@ -46,5 +46,6 @@ pub use http::{HttpConfig, MetricsConfig};
 pub use mcp::McpConfig;
 pub use otlp::{Attribute, Endpoint, ExportHeader, TracingConfig};
 pub use policy::PolicyNeed;
+pub use revocations::StoredRevocationsError;
 pub use sidecar::{Sidecar, SidecarError};
 pub use tls::reload::ReloadError;

@@ -6,6 +6,7 @@
 
 mod journal;
 
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +20,12 @@ use tidings::Node;
 use tidings::gateway::{Call, Calls};
 use tidings::view::{NodeRun, NodeSummary};
 use tokio::sync::Semaphore;
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::{JoinError, spawn_blocking, yield_now};
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use self::journal::Journal;
+pub use self::journal::StoredRevocationsError;
 use crate::api::{ListedNode, RevocationAnswer};
 use crate::auth::{Digests, Logins, REVOCATION_BYTES_MAX, REVOCATIONS_MAX, Revocation, TokenError};
 
@@ -119,24 +121,29 @@ impl Revoker {
     }
 
     /// Starts a revoker in the background, for a server that runs without a [sidecar](crate::Sidecar).
+    /// It stops the node if the stored revocations cannot be read.
     pub(crate) fn spawn(node: &Node, logins: &Arc<Logins>) -> Self {
         let revoker = Self::new(node, logins);
         let starting = revoker.clone();
-        node.spawn(async move { starting.start().await });
+        node.spawn(async move {
+            if let Err(error) = starting.start().await {
+                error!(error = &error as &dyn Error, "stopping the node");
+                starting.node.token().cancel();
+            }
+        });
         revoker
     }
 
     /// Loads the stored revocations, and exchanges revocations with peers for as long as the node runs.
-    pub(crate) async fn start(&self) {
-        if let Err(error) = self.load().await {
-            warn!("cannot load the stored revocations: {error}");
-        }
+    pub(crate) async fn start(&self) -> Result<(), StoredRevocationsError> {
+        self.load().await?;
         let node = &self.node;
         node.spawn(self.clone().accept::<false>(node.calls()));
         node.spawn(self.clone().accept::<true>(node.calls()));
         node.spawn(self.clone().describe_storage(node.calls()));
         node.spawn(self.clone().list(node.calls()));
         node.spawn(self.clone().catch_up());
+        Ok(())
     }
 
     /// Applies a revocation on all nodes, and stores it.
@@ -292,12 +299,10 @@ impl Revoker {
         timeout(WAIT_MAX, answer).await.ok()?.ok()
     }
 
-    async fn load(&self) -> io::Result<()> {
+    async fn load(&self) -> Result<(), StoredRevocationsError> {
         let now = self.node.unix_time();
-        let loading = self.with_journal(move |journal, logins| {
-            journal.load(logins.revocations(), now);
-            Ok(())
-        });
+        let loading =
+            self.with_journal(move |journal, logins| journal.load(logins.revocations(), now));
         loading.await
     }
 
@@ -310,10 +315,10 @@ impl Revoker {
     }
 
     /// Does blocking work on the journal, if the node has one.
-    async fn with_journal(
+    async fn with_journal<E: From<JoinError> + Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Journal, &Logins) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
+        work: impl FnOnce(&mut Journal, &Logins) -> Result<(), E> + Send + 'static,
+    ) -> Result<(), E> {
         let Some(journal) = self.journal.clone() else {
             return Ok(());
         };

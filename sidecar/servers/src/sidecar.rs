@@ -17,7 +17,7 @@ use crate::http::{HttpConfig, SidecarStatus};
 use crate::listeners::PortTaken;
 use crate::log::with_cause;
 use crate::reloads::Source;
-use crate::revocations::Revoker;
+use crate::revocations::{Revoker, StoredRevocationsError};
 use crate::tls::reload::{self, ReloadError};
 use crate::{
     Config, client_certificate, departure, http, join, listeners, otlp, policy, schedule_guard,
@@ -94,8 +94,10 @@ impl Sidecar {
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
         let node = Node::start_guarded_with(config.node.clone(), options, identity).await?;
+        let unfinished = node.token().clone().drop_guard();
         let joins = joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;
+        unfinished.disarm();
         if let Some(dir) = config.tls_dir.clone() {
             let node = &sidecar.node;
             let status = &sidecar.status.certificate;
@@ -256,7 +258,7 @@ impl BoundListeners {
         identities.admit_also(&config.admit);
         identities.set_home(&config.gateway.scope);
         policy::follow(&node, &identities, config.policy).await;
-        revoker.start().await;
+        revoker.start().await?;
         schedule_guard::start(&node, &identities, &config.gateway.scope);
         if let Some(collector) = collector {
             otlp::export(&node, &config.tracing, collector);
@@ -386,6 +388,9 @@ pub enum SidecarError {
     /// Spans cannot be exported.
     #[error("cannot export spans to `tracing.endpoint`")]
     Tracing(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The stored revocations of users' tokens are unreadable or damaged.
+    #[error(transparent)]
+    Revocations(#[from] StoredRevocationsError),
     /// The node did not start.
     #[error("the node did not start")]
     Node(#[from] StartError),

@@ -1,16 +1,18 @@
 //! Keeps the revocations in the data directory, as one line of JSON each.
 //!
-//! New revocations are appended. Each line stands for itself, so a crash or a damaged line costs no other
-//! revocation. The file is rewritten when more than half of its lines are obsolete.
+//! New revocations are appended. A crash can cut off the last line, whose revocation was never confirmed. Any other
+//! line that cannot be read is damage, and the node must not admit users without it. The file is rewritten when more
+//! than half of its lines are obsolete.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::gateway::replace_file;
+use tokio::task::JoinError;
 use tracing::warn;
 
 use crate::auth::{Revocation, Revocations};
@@ -26,6 +28,27 @@ pub(super) struct Journal {
     lines: Option<usize>,
 }
 
+/// The stored revocations of users' tokens cannot be read. The node does not start then, because it would admit
+/// revoked tokens.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot read the revocations of users' tokens in {path}; repair the file or copy it from another node, or \
+     remove it and revoke the tokens again"
+)]
+pub struct StoredRevocationsError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+impl From<JoinError> for StoredRevocationsError {
+    fn from(error: JoinError) -> Self {
+        Self {
+            path: FILE.into(),
+            source: error.into(),
+        }
+    }
+}
+
 impl Journal {
     pub(super) fn new(directory: PathBuf) -> Self {
         Self {
@@ -37,57 +60,25 @@ impl Journal {
 
     /// Loads the stored revocations without verifying them again, because the keys that signed them
     /// may not be known yet.
-    pub(super) fn load(&mut self, revocations: &Revocations, now: Duration) {
-        let restore = |revocation| revocations.restore(revocation, now);
-        let outcomes = [
-            (LIST_OF_0_6, self.read_list(restore)),
-            (FILE, self.read_lines(restore)),
-        ];
-        for (name, outcome) in outcomes {
-            if let Err(error) = outcome {
-                warn!("cannot read {name}, so only peers can restore its revocations: {error}");
-            }
-        }
-    }
-
-    fn read_list(&self, restore: impl Fn(Revocation)) -> io::Result<()> {
-        let json = match fs::read(self.directory.join(LIST_OF_0_6)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            json => json?,
+    pub(super) fn load(
+        &mut self,
+        revocations: &Revocations,
+        now: Duration,
+    ) -> Result<(), StoredRevocationsError> {
+        let read = |name, parse: fn(&Path, &[u8]) -> io::Result<Vec<Revocation>>| {
+            let path = self.directory.join(name);
+            let stored = match fs::read(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+                bytes => bytes.and_then(|bytes| parse(&path, &bytes)),
+            };
+            stored.map_err(|source| StoredRevocationsError { path, source })
         };
-        let list: Vec<Revocation> = serde_json::from_slice(&json)?;
-        list.into_iter().for_each(restore);
-        Ok(())
-    }
-
-    fn read_lines(&mut self, restore: impl Fn(Revocation)) -> io::Result<()> {
-        let file = match File::open(self.directory.join(FILE)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.lines = Some(0);
-                return Ok(());
-            }
-            file => file?,
-        };
-        let mut lines = 0;
-        let mut damaged = 0;
-        for line in BufReader::new(file).split(b'\n') {
-            let line = line?;
-            if line.is_empty() {
-                continue;
-            }
-            lines += 1;
-            match serde_json::from_slice(&line) {
-                Ok(revocation) => restore(revocation),
-                Err(_) => damaged += 1,
-            }
+        let list = read(LIST_OF_0_6, |_, json| Ok(serde_json::from_slice(json)?))?;
+        let lines = read(FILE, read_lines)?;
+        self.lines = Some(lines.len());
+        for revocation in list.into_iter().chain(lines) {
+            revocations.restore(revocation, now);
         }
-        if damaged > 0 {
-            warn!(
-                damaged,
-                "{FILE} has damaged lines, so only peers can restore their revocations"
-            );
-        }
-        self.lines = Some(lines);
         Ok(())
     }
 
@@ -117,8 +108,12 @@ impl Journal {
         let mut options = File::options();
         options.append(true).create(true).mode(PRIVATE);
         let mut file = options.open(self.directory.join(FILE))?;
-        file.write_all(&encode(revocations))?;
-        file.sync_all()?;
+        let length = file.metadata()?.len();
+        let written = file
+            .write_all(&encode(revocations))
+            .and_then(|()| file.sync_all());
+        // A part of a line would count as damage once another line follows it.
+        written.inspect_err(|_| _ = file.set_len(length))?;
         // The file may be new. Some file systems cannot flush a directory.
         match File::open(&self.directory)?.sync_all() {
             Err(error)
@@ -134,7 +129,39 @@ impl Journal {
     }
 }
 
-/// Each line begins with its line break, which ends whatever a failed write has left before it.
+/// Parses the content of the journal, and removes from the file what a crash has left of a write.
+fn read_lines(path: &Path, bytes: &[u8]) -> io::Result<Vec<Revocation>> {
+    // After a loss of power, a file can end in zeros.
+    let mut length = bytes
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |last| last + 1);
+    let mut lines = bytes[..length]
+        .split(|byte| *byte == b'\n')
+        .zip(1..)
+        .peekable();
+    let mut revocations = Vec::new();
+    while let Some((line, number)) = lines.next() {
+        match serde_json::from_slice(line) {
+            Ok(revocation) => revocations.push(revocation),
+            Err(_) if line.is_empty() => {}
+            Err(error) if error.is_eof() && lines.peek().is_none() => length -= line.len(),
+            Err(_) => return Err(io::Error::other(format!("line {number} is damaged"))),
+        }
+    }
+    if length == 0 && !bytes.is_empty() {
+        return Err(io::Error::other("the file has no intact line"));
+    }
+    if length < bytes.len() {
+        File::options()
+            .write(true)
+            .open(path)?
+            .set_len(length as u64)?;
+    }
+    Ok(revocations)
+}
+
+/// Each line begins with its line break, so that a write changes no earlier line.
 fn encode(revocations: &[Arc<Revocation>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for revocation in revocations {

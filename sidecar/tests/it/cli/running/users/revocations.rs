@@ -4,7 +4,7 @@ use rustix::process::Signal;
 use tidings::config::{Net, SystemNet};
 
 use super::super::certificates::{Ca, addr, has_links, metric};
-use super::super::process::{complaint, printed, until};
+use super::super::process::{Running, complaint, printed, until};
 use super::*;
 
 /// Nodes that have the backend's key, and admit it without credentials.
@@ -321,6 +321,37 @@ async fn revocation_does_not_wait_for_a_node_that_has_left() {
         cluster.revoke(&first, "ann").await["unconfirmed"],
         json!([])
     );
+}
+
+#[tokio::test]
+async fn node_does_not_start_without_its_stored_revocations() {
+    let cluster = Cluster::new();
+    let site = cluster.start("n1", None);
+    cluster.revoke(&site, "ann").await;
+    cluster.revoke(&site, "bob").await;
+    drop(site);
+    let is_refused = |cause: &str| {
+        let mut run = tidings(&["run", "--client=none", "--http=none", "--data-dir"]);
+        run.arg(cluster.ca.at("n1-data"));
+        let (code, said) = Running::start(run).end();
+        assert_eq!(code, Some(1));
+        assert_has(&said, cause);
+    };
+    let file = cluster.ca.file("n1-data", "revocations.jsonl");
+    let whole = fs::read_to_string(&file).unwrap();
+    for (damaged, cause) in [
+        (whole.replacen("\"}\n", "\n", 1), "line 2 is damaged"),
+        (whole.clone() + "x", "line 3 is damaged"),
+        ("\0".repeat(whole.len()), "no intact line"),
+    ] {
+        fs::write(&file, damaged).unwrap();
+        is_refused(cause);
+    }
+    fs::remove_file(&file).unwrap();
+    fs::create_dir(&file).unwrap();
+    is_refused("revocations.jsonl; repair the file");
+    fs::write(cluster.ca.file("n1-data", "revoked-users.json"), "[{").unwrap();
+    is_refused("revoked-users.json; repair the file");
 }
 
 #[tokio::test]
