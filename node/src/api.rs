@@ -83,7 +83,7 @@ pub mod config {
     pub use crate::core::limits::Limits;
     pub use crate::core::mailbox::{MailboxConfig, Overflow};
     pub use crate::node::config::{ConfigError, PORT};
-    pub use crate::node::data_dir::cluster_record::{CLUSTER_RECORD, check_data_dir};
+    pub use crate::node::data_dir::cluster_record::{CLUSTER_RECORD, check_data_dir, data_dir_in};
     pub use crate::node::seeds::{Seed, SeedError};
 }
 

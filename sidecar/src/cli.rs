@@ -12,6 +12,7 @@ mod claim;
 mod client;
 mod cluster;
 mod config;
+mod default_data_dir;
 mod help;
 mod jobs;
 mod local;
@@ -26,6 +27,7 @@ mod process_group;
 mod run;
 mod setup;
 mod signals;
+mod state_dir;
 mod tls;
 
 use std::process::ExitCode;

@@ -85,7 +85,8 @@ pub(crate) struct SettingsArgs {
     /// optionally revoked.list; without it the node runs alone
     #[arg(long, value_name = "DIR")]
     tls_dir: Option<String>,
-    /// The directory for data that must survive a restart
+    /// The directory for jobs and other data that must survive a restart, or `none` to keep them in memory
+    /// [default: one for this node in ~/.local/state/tidings]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
 }
@@ -95,6 +96,8 @@ pub(crate) struct SettingsArgs {
 pub(crate) struct Settings {
     /// The configuration, already checked.
     pub(crate) config: Config,
+    /// Whether `data_dir` is [`NO_DATA_DIR`]. `config` has no directory then, as if the setting were missing.
+    pub(crate) is_in_memory: bool,
     /// The keys of `[links]` that `config` does not have.
     pub(crate) link_options: LinkOptions,
     /// The node's identity, if the configuration names a TLS directory.
@@ -109,6 +112,8 @@ pub(crate) struct Settings {
 
 /// The name of the settings file in a node's directory.
 pub(crate) const SETTINGS: &str = "tidings.toml";
+/// The value of `data_dir` for a node that keeps its data in memory.
+pub(crate) const NO_DATA_DIR: &str = "none";
 /// Advice for a configuration with seeds but without certificates.
 const MAKE_CERTIFICATES: &str = "make some with `tidings tls ca create` and `tidings tls cert \
                                  create`, and name their directory as tls_dir";
@@ -157,8 +162,13 @@ impl SettingsArgs {
         let unresolved = host_names::resolve(&mut layers, host_names::system_lookup)?;
         let (mut config, link_options, identity) = combine(layers)?;
         config.access = access;
+        let unwanted = config
+            .node
+            .data_dir
+            .take_if(|dir| dir.as_os_str() == NO_DATA_DIR);
         Ok(Settings {
             config,
+            is_in_memory: unwanted.is_some(),
             link_options,
             identity,
             token_keys,

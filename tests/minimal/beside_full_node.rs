@@ -55,7 +55,7 @@ async fn share_a_cluster() -> Result<()> {
     session.subscribe(&"news".parse()?)?;
     let links = format!("--tls-dir=full --listen={host}:7002 --seed={host}:7001");
     let clients = format!("--client={host}:7003 --http={host}:7004");
-    let mut full = command(&format!("run --log=warn {links} {clients}"))?;
+    let mut full = command(&format!("run --log=warn --data-dir=none {links} {clients}"))?;
     let _full = FullNode(full.spawn()?);
     let (server, http) = (
         format!("--server={host}:7003"),

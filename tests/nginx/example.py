@@ -189,7 +189,7 @@ def main() -> None:
     Path("site.conf").write_text(example("nginx", "").replace("/etc/ssl/live/", ""))
     site = example("toml", "http_hosts")
     key = example("toml", "jwks_url").replace("login.example/.well-known", "localhost:8443") + ROLES
-    node = (8222, PROGRAM, "run", "--config", "tidings.toml")
+    node = (8222, PROGRAM, "run", "--config", "tidings.toml", "--data-dir=none")
     with running(443, "nginx", "-p", str(Path.cwd()), "-c", "nginx.conf", "-e", "stderr"):
         Path("tidings.toml").write_text(key)
         with running(*node):

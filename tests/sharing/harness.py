@@ -68,7 +68,8 @@ class World:
         file = self.directory / f"{len(self.programs)}.toml"
         file.write_text(config)
         ports = ["--client=127.0.0.1:0", "--http=127.0.0.1:0"]
-        program = await self.start(tidings, "run", f"--config={file}", "--log-format=json", *ports)
+        data = f"--data-dir={file.with_suffix('.data')}"
+        program = await self.start(tidings, "run", f"--config={file}", data, "--log-format=json", *ports)
         return Node(self, program, file, json.loads(await program.says("listening")))
 
 

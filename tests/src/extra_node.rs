@@ -35,7 +35,7 @@ impl ExtraNode {
             .args(["run", "--name", name, "--cluster", cluster.name()])
             .args(["--listen", &at(7950), "--client", &at(4250)])
             .args(["--http", &at(8250), "--admit", "everybody"])
-            .arg("--tls-dir")
+            .args(["--data-dir=none", "--tls-dir"])
             .arg(tls);
         for &seed in seeds {
             command.args(["--seed", &cluster.node(seed)?.cluster]);

@@ -37,7 +37,8 @@ pub struct Config {
     /// here. Default none: the node waits until others find it.
     pub seeds: Vec<Seed>,
     /// The directory for what must survive a restart: the last incarnation, the addresses of peers,
-    /// revocation lists, the policy, schemas, kept messages and jobs. Each node needs its own. Default none.
+    /// revocation lists, the policy, schemas, kept messages and jobs. Each node needs its own. The library
+    /// has none by default. `tidings run` chooses one in `~/.local/state/tidings`, unless the value is `none`.
     ///
     /// Without it, the incarnation is the wall clock. If the clock has stepped back, the node has
     /// to start again ([`Node::outdated`](crate::Node::outdated)). The node learns the revocations

@@ -65,7 +65,7 @@ fn ask(node: &NodeFilesArgs, request: &Request, alternative: &str) -> anyhow::Re
                 "no node answers in {}; name it with --dir, --config or --data-dir",
                 data.display()
             ),
-            None => "the settings have no data_dir".to_owned(),
+            None => "data_dir is `none`".to_owned(),
         };
         format!("{problem}. If the node has no data directory, {alternative} instead")
     })?;

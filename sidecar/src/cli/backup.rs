@@ -36,7 +36,7 @@ pub(crate) struct BackupArgs {
 
 pub(crate) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     let files = args.node.find()?;
-    let files = files.context("the settings have no data_dir, so the node stores nothing")?;
+    let files = files.context("data_dir is `none`, so the node stores nothing")?;
     let contents = match args.file == Path::new("-") {
         true => write_to_stdout(&files),
         false => write_to_file(&files, &args.file),

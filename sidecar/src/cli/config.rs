@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use tidings::Identity;
 
 use crate::cli::output;
-use crate::settings::SettingsArgs;
+use crate::settings::{NO_DATA_DIR, SettingsArgs};
 
 /// A command on configurations.
 #[derive(Debug, Subcommand)]
@@ -40,6 +40,9 @@ pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
     let access = &settings.config.access;
     for warning in access.warnings_with_keys(&settings.token_keys.parse(access)?) {
         output::write_stderr(format_args!("warning: {warning}"));
+    }
+    if settings.is_in_memory {
+        settings.config.node.data_dir = Some(NO_DATA_DIR.into());
     }
     settings.config.tracing = settings.config.tracing.without_secrets();
     let mut all = toml::Table::try_from(&settings.config)?;

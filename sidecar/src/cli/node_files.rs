@@ -22,6 +22,10 @@ pub(crate) fn is_data(name: &str) -> bool {
     LASTING_DATA.contains(&name) || OTHER_DATA.contains(&name) || has_prefix
 }
 
+/// The directory of the package's service, and that of its settings.
+pub(crate) const SERVICE_DIR: &str = "/var/lib/tidings";
+pub(crate) const SERVICE_SETTINGS_DIR: &str = "/etc/tidings";
+
 /// The file that every used data directory has.
 pub(crate) const INCARNATION: &str = "incarnation";
 pub(crate) const JOBS: &str = "jobs.redb";

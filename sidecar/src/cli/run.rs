@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
+use futures::future::OptionFuture;
 use tidings::config::Proxy;
 use tidings::view::Incarnation;
 use tidings_servers::auth::Admit;
@@ -30,9 +31,10 @@ use tracing::{error, info, warn};
 
 use self::background::{Background, Listeners};
 use self::reload::{FixedSettings, Reloader};
+use crate::cli::default_data_dir::DefaultDataDir;
 use crate::cli::node_files::{NodeFiles, STAGING};
 use crate::cli::signals::{self, StopSignals};
-use crate::settings::{SETTINGS, Settings, SettingsArgs};
+use crate::settings::{NO_DATA_DIR, SETTINGS, Settings, SettingsArgs};
 
 /// Run a node until SIGTERM or SIGINT asks it to leave; a second signal ends it at once
 ///
@@ -117,6 +119,12 @@ async fn run_once(
     let sources = args.sources();
     let settings = sources.load()?;
     let in_force = FixedSettings::of(&settings);
+    let default_dir = DefaultDataDir::of(&settings, sources.config.as_deref())?;
+    let reserving = OptionFuture::from(default_dir.map(DefaultDataDir::reserve));
+    let (default_dir, _reservation) = tokio::select! {
+        reserved = reserving => reserved.transpose()?.unzip(),
+        stop = signals.next() => return Ok(End::Exit(stop.exit_code())),
+    };
     let Settings {
         mut config,
         link_options,
@@ -124,7 +132,9 @@ async fn run_once(
         token_keys,
         unknown_variables,
         unresolved,
+        ..
     } = settings;
+    config.node.data_dir = config.node.data_dir.or(default_dir);
     if let Some(error) = unresolved {
         warn!("advertising this machine's own address, because the name has none: {error:#}");
     }
@@ -213,7 +223,7 @@ async fn run_once(
             warn!(
                 later = %by,
                 "peers know a later incarnation of this node, perhaps because its clock was ahead; restarting \
-                 with a newer one. --data-dir prevents this"
+                 with a newer one. A data directory prevents this"
             );
             node.leave().await;
             return Ok(End::Outdated(by));
@@ -246,6 +256,7 @@ fn log_listening(sidecar: &Sidecar, clients_wanted: usize) {
         peers = open(node.addr()),
         client = open(sidecar.client_addr()),
         http = open(sidecar.http_addr()),
+        data_dir = %node.config().data_dir.as_deref().unwrap_or(NO_DATA_DIR.as_ref()).display(),
         open_files_max = descriptors::open_files_max(),
         "listening"
     );

@@ -16,7 +16,6 @@ pub(crate) mod moving;
 mod node_args;
 pub(crate) mod place;
 pub(crate) mod settings_file;
-pub(crate) mod state_dir;
 mod token;
 pub(crate) mod validity;
 

@@ -184,11 +184,10 @@ impl Fleet {
             .arg(tls);
         command.args(["listen", "client", "http"].map(|flag| format!("--{flag}=127.0.0.1:0")));
         command.args(self.nodes.iter().flat_map(|node| ["--seed", &node.peers]));
-        if self.storage == Storage::Disk {
-            command
-                .arg("--data-dir")
-                .arg(self.path(&format!("{name}-data")));
-        }
+        command.arg("--data-dir").arg(match self.storage {
+            Storage::Disk => self.path(&format!("{name}-data")),
+            Storage::Memory => "none".into(),
+        });
         let mut program = Program::start(command)?;
         program.wait_for_output("listening").await?;
         let log = program.output();

@@ -216,7 +216,13 @@ async fn isolated_replicas_fail_the_checks_of_notifications() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_passes_the_conformance_checks_of_all_its_features() -> Result<()> {
     let mut node = tidings(["run", "--http", "127.0.0.1:0", "--listen", "127.0.0.1:0"]);
-    node.args(["--client", "none", "--log-format", "json"]);
+    node.args([
+        "--client",
+        "none",
+        "--data-dir=none",
+        "--log-format",
+        "json",
+    ]);
     let mut node = Program::start(node)?;
     node.wait_for_output("\"http\":\"127.0.0.1:").await?;
     let output = node.output();

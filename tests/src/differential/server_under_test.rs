@@ -89,7 +89,7 @@ impl ServerUnderTest {
         let config = path.to_string_lossy();
         let arguments = ["run", "--config", &config, "--client", "127.0.0.1:0"];
         let mut command = tidings(arguments);
-        command.args(["--http", "none", "--log-format", "json"]);
+        command.args(["--http", "none", "--data-dir=none", "--log-format", "json"]);
         let program = Program::start(command)?;
         let mut addr = None;
         wait_until("the node listens", async || {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,28 @@ pub const CLUSTER_RECORD: &str = "cluster.json";
 /// If a node with this identity would refuse the directory for that reason, or may not read its record.
 pub fn check_data_dir(data_dir: &Path, identity: &Identity) -> Result<(), DataDirError> {
     check(data_dir, Some(identity), None).map(drop)
+}
+
+/// Returns the data directory for this identity among those in `parent`. It need not exist.
+///
+/// A node keeps its directory when its certificate is renewed or its authority is rotated. A node of the same name with
+/// an unrelated authority gets another one.
+pub fn data_dir_in(parent: &Path, identity: &Identity) -> PathBuf {
+    let present = ClusterRecord::of(identity);
+    let prefix = format!("{}@{}@", present.node, present.cluster);
+    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+    let namesakes =
+        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+    let is_own = |dir: &PathBuf| {
+        let recorded = ClusterRecord::read(dir).ok().flatten();
+        recorded.is_some_and(|recorded| !recorded.authorities.is_disjoint(&present.authorities))
+    };
+    let used = namesakes.map(|entry| entry.path()).filter(is_own).min();
+    let authority = present
+        .authorities
+        .first()
+        .map_or("", |fingerprint| &fingerprint[..8]);
+    used.unwrap_or_else(|| parent.join(prefix + authority))
 }
 
 /// Compares a node with the record. `configured` is the cluster in its settings. Returns a warning if

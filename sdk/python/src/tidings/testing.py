@@ -18,7 +18,7 @@ class Node:
     """Starts an empty node on free loopback ports, which stores nothing. Use it with `with`, or call `stop`."""
 
     def __init__(self) -> None:
-        command = [find_program(), "dev", "--nodes=1", "--json", "--client-port=0", "--http-port=0"]
+        command = [find_program(), "dev", "--nodes=1", "--json", "--client-port=0", "--http-port=0", "--log=error"]
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("TIDINGS_", "OTEL_"))}
         self._process = subprocess.Popen(
             ["/bin/sh", "-c", _RUN_UNTIL_INPUT, *command],

@@ -126,7 +126,7 @@ impl DrainJobs {
             ),
             false => format!(
                 "no other node has taken {jobs}, and this node has no data directory; submit the lost \
-                 work again, and give nodes --data-dir"
+                 work again, and give nodes a data directory"
             ),
         })
     }

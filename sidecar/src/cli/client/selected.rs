@@ -14,7 +14,7 @@ use super::retry::{not_connected, temporary};
 use super::servers::{CLIENT_RULES, Servers};
 use crate::cli::output;
 use crate::cli::run::background::Background;
-use crate::cli::setup::state_dir::StateDir;
+use crate::cli::state_dir::StateDir;
 
 /// The nodes that the variable names.
 #[derive(Debug)]

@@ -19,7 +19,7 @@ use crate::cli::client::selected::Selected;
 use crate::cli::output;
 use crate::cli::run::background::{Background, is_reached_at};
 use crate::cli::setup::place::Place;
-use crate::cli::setup::state_dir::StateDir;
+use crate::cli::state_dir::StateDir;
 use crate::settings::{SETTINGS, SettingsArgs};
 
 /// The flags that select a node in the background.

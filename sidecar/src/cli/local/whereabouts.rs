@@ -8,7 +8,7 @@ use super::node::{LocalNode, config_in};
 use crate::cli::output;
 use crate::cli::run::background::Background;
 use crate::cli::setup::place::{Place, shell_word};
-use crate::cli::setup::state_dir::StateDir;
+use crate::cli::state_dir::StateDir;
 
 /// Something that users may not expect of a node's directory.
 pub(crate) struct Note {

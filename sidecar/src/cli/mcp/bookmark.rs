@@ -17,7 +17,7 @@ use super::subscriptions::Subscriptions;
 use crate::cli::client::failover::new_resume_key;
 use crate::cli::output;
 use crate::cli::setup::place::Place;
-use crate::cli::setup::state_dir::StateDir;
+use crate::cli::state_dir::StateDir;
 
 /// An agent that has never had a subscription or a cursor leaves no files.
 #[derive(Debug)]

@@ -22,7 +22,7 @@ use super::ancestors::Ancestors;
 use super::name;
 use crate::cli::output;
 use crate::cli::setup::place::Place;
-use crate::cli::setup::state_dir::StateDir;
+use crate::cli::state_dir::StateDir;
 
 /// Print a line whenever `tidings mcp serve --wake-for` has a notice of waiting mail or jobs
 ///

@@ -8,13 +8,14 @@ use serde_json::{Value, json};
 use tidings::LocalCluster;
 use tidings_servers::listeners::descriptors;
 use tidings_servers::{Config, Sidecar};
+use tracing::warn;
 
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::signals::StopSignals;
 
 /// Run a whole cluster in this process, to try things out
 ///
-/// Its certificates exist only in memory. All addresses are on loopback.
+/// Its jobs, messages and certificates exist only in memory. All addresses are on loopback.
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
     /// The number of nodes
@@ -62,6 +63,9 @@ pub(crate) async fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
         true => format!("{}\n", Value::from_iter(sidecars.iter().map(to_json))),
         false => welcome(&sidecars),
     })?;
+    if args.json {
+        warn!("these nodes keep jobs and messages only in memory; `tidings run` stores them");
+    }
     signals.next().await;
     tokio::select! {
         () = cluster.leave() => Ok(ExitCode::SUCCESS),
@@ -103,7 +107,7 @@ fn welcome(sidecars: &[Sidecar]) -> String {
              tidings sub --server {} 'weather.>'\n  \
              tidings pub --server {} weather.sf sunny\n  \
              tidings topics --http {}\n\
-             Ctrl-C ends all nodes.\n",
+             Ctrl-C ends all nodes. They keep jobs and messages only in memory; `tidings run` stores them.\n",
             or_dash(last.client_addr()),
             or_dash(first.client_addr()),
             or_dash(first.http_addr()),

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tracing::{error, info, warn};
 
 use crate::settings::known::WITHOUT_DEFAULT;
-use crate::settings::{Settings, SettingsArgs};
+use crate::settings::{NO_DATA_DIR, Settings, SettingsArgs};
 
 /// The settings that a node reads only at its start. It has no debug output, because some are secret.
 pub(super) struct FixedSettings(Json);
@@ -116,6 +116,9 @@ impl FixedSettings {
     pub(super) fn of(settings: &Settings) -> Self {
         let mut values = serde_json::to_value(&settings.config).unwrap_or_default();
         values["links"]["udp"] = settings.link_options.udp.into();
+        if settings.is_in_memory {
+            values["data_dir"] = NO_DATA_DIR.into();
+        }
         // A serialised proxy lacks its password.
         let proxy = settings.config.node.links.proxy.as_ref();
         values["links"]["proxy"] = proxy.map(Proxy::url_with_password).into();

@@ -5,8 +5,11 @@ use std::path::{self, Path, PathBuf};
 use clap::Args;
 
 use super::place::Place;
-use crate::cli::node_files::NodeFiles;
+use crate::cli::default_data_dir::DefaultDataDir;
+use crate::cli::node_files::{INCARNATION, NodeFiles};
+use crate::cli::run::run_lock;
 use crate::settings::file::read_toml;
+use crate::settings::{NO_DATA_DIR, SettingsArgs};
 
 /// The flags that name a node by its files.
 #[derive(Debug, Args)]
@@ -22,7 +25,7 @@ pub(crate) struct NodeFilesArgs {
         hide_env_values = true
     )]
     config: Option<PathBuf>,
-    /// The --data-dir of `tidings run`
+    /// The data directory of `tidings run`, which it logs when it starts
     #[arg(
         long,
         value_name = "DIR",
@@ -33,7 +36,7 @@ pub(crate) struct NodeFilesArgs {
 }
 
 impl NodeFilesArgs {
-    /// Returns none if the settings have no data directory.
+    /// Returns none if the node has no data directory.
     pub(crate) fn find(&self) -> anyhow::Result<Option<NodeFiles>> {
         if self.dir.is_some() || self.config.is_none() && self.data_dir.is_none() {
             return self.find_in_place().map(Some);
@@ -43,9 +46,12 @@ impl NodeFilesArgs {
             let text = values.as_ref()?[key].as_str();
             text.filter(|text| !text.is_empty()).map(PathBuf::from)
         };
-        let data = self.data_dir.clone().or_else(|| setting("data_dir"));
-        // A message then shows where a relative path has led.
-        let data = data.map(path::absolute).transpose()?;
+        let data = match self.data_dir.clone().or_else(|| setting("data_dir")) {
+            Some(data) if data.as_os_str() == NO_DATA_DIR => None,
+            // A message then shows where a relative path has led.
+            Some(data) => Some(path::absolute(data)?),
+            None => self.default_data_dir()?,
+        };
         Ok(data.map(|data| NodeFiles {
             settings: self.config.clone(),
             tls: setting("tls_dir"),
@@ -54,8 +60,32 @@ impl NodeFilesArgs {
         }))
     }
 
+    /// Returns the directory that `tidings run` chooses with this file and this environment.
+    fn default_data_dir(&self) -> anyhow::Result<Option<PathBuf>> {
+        let sources = self
+            .config
+            .clone()
+            .map(SettingsArgs::of_file)
+            .unwrap_or_default();
+        let dir = DefaultDataDir::of(&sources.load()?, self.config.as_deref())?;
+        Ok(dir.map(|dir| dir.path))
+    }
+
     fn find_in_place(&self) -> anyhow::Result<NodeFiles> {
         let place = Place::find(self.dir.as_deref())?;
+        if self.dir.is_none()
+            && !place.settings.exists()
+            && !run_lock::is_held(&place.data_dir())
+            && let Ok(Some(data)) = self.default_data_dir()
+            && data.join(INCARNATION).exists()
+        {
+            return Ok(NodeFiles {
+                settings: None,
+                tls: None,
+                data,
+                working_dir: PathBuf::new(),
+            });
+        }
         // `XDG_STATE_HOME` may have been different when the node started.
         let place = match self.dir.is_none() && !place.data_dir().exists() {
             true => Place::of_usual_node().unwrap_or(place),

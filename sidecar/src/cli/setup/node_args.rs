@@ -10,11 +10,11 @@ use tidings_servers::Config;
 
 use super::lone_node::LoneNode;
 use super::place::Place;
-use super::state_dir::StateDir;
 use super::{addresses, control};
 use crate::cli::logging::LogFormat;
 use crate::cli::output;
 use crate::cli::run::background::Background;
+use crate::cli::state_dir::StateDir;
 use crate::settings::SettingsArgs;
 
 /// The variable that may hold the token of `tidings join`.

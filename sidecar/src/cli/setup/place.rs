@@ -12,10 +12,11 @@ use tidings_servers::Config;
 use tidings_servers::join::Issuer;
 use tidings_servers::tls::files::{CA, CA_KEY, NODE, NODE_KEY};
 
-use super::state_dir::StateDir;
+use crate::cli::node_files::{SERVICE_DIR, SERVICE_SETTINGS_DIR};
 use crate::cli::run::run_lock;
-use crate::settings::SETTINGS;
+use crate::cli::state_dir::StateDir;
 use crate::settings::file::read_toml;
+use crate::settings::{NO_DATA_DIR, SETTINGS};
 
 /// The files of a node: in the places of the package's service, or in one directory.
 #[derive(Debug, Clone)]
@@ -132,8 +133,8 @@ impl Place {
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
-        self.dir
-            .join(self.setting("data_dir").as_deref().unwrap_or("data"))
+        let named = self.setting("data_dir").filter(|dir| dir != NO_DATA_DIR);
+        self.dir.join(named.as_deref().unwrap_or("data"))
     }
 
     /// Fails if the settings name another cluster's data outside this place, which `leave` must not touch.
@@ -256,5 +257,3 @@ fn service_user() -> Option<(u32, u32)> {
 pub(super) const FORMER_PREFIX: &str = "left-";
 /// The name of the package's unit and of its user.
 pub(super) const SERVICE: &str = "tidings";
-const SERVICE_DIR: &str = "/var/lib/tidings";
-const SERVICE_SETTINGS_DIR: &str = "/etc/tidings";

@@ -5,9 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use rustix::process::{Signal, geteuid};
+use tempfile::TempDir;
 
 use super::certificates::Ca;
-use super::process::{Node, Running, output, path, printed, text, tidings, until};
+use super::process::{Node, Running, output, own_ip, path, printed, text, tidings, until};
 use super::start::User;
 
 fn run(data: &str, more: &[&str]) -> Command {
@@ -44,6 +45,107 @@ fn submit(client: &str) {
 fn has_the_job(client: &str) {
     let list = || printed(&["job", "list", "--server", client]);
     until("the job is listed", || list().contains("invoice"));
+}
+
+/// Runs a node as a user with this home directory, without naming a data directory.
+fn run_in(home: &TempDir, arguments: &[&str]) -> Command {
+    let mut command = tidings(&["run", "--http=127.0.0.1:0", "--listen=127.0.0.1:0"]);
+    command.args(arguments).env("XDG_STATE_HOME", home.path());
+    command
+}
+
+fn job_count(node: &Node) -> usize {
+    printed(&["job", "list", "--server", &node.client])
+        .matches("invoice")
+        .count()
+}
+
+#[test]
+fn each_node_of_a_user_finds_its_own_jobs_after_a_restart() {
+    let home = tempfile::tempdir().unwrap();
+    let ip = own_ip();
+    let [first_port, second_port, third_port] = [1, 2, 3].map(|n| format!("--client={ip}:2430{n}"));
+    let authorities = [Ca::create(), Ca::create()];
+    let [first_tls, second_tls] = authorities.each_ref().map(|ca| {
+        ca.certify("n1", &[]);
+        format!("--tls-dir={}", ca.at("n1"))
+    });
+    let any_port = "--client=127.0.0.1:0";
+    let settings: [&[&str]; 8] = [
+        &[&first_port],
+        &[&second_port],
+        &[&third_port, "--name=ann"],
+        &[any_port, "--name=ann"],
+        &[any_port, "--name=bob"],
+        &[any_port],
+        &[any_port, &first_tls],
+        &[any_port, &second_tls],
+    ];
+    let start = |number: usize| Node::of(run_in(&home, settings[number]));
+    let nodes = [0, 1, 2, 3, 4, 5, 6, 7].map(start);
+    let twin = start(5);
+    for (number, node) in nodes.iter().chain([&twin]).enumerate() {
+        printed(&[
+            "job",
+            "submit",
+            &format!("job{number}"),
+            "x",
+            "--server",
+            &node.client,
+        ]);
+    }
+    let has_only = |node: &Node, number: usize| {
+        let list = printed(&["job", "list", "--server", &node.client]);
+        let found: Vec<_> = (0..9)
+            .filter(|n| list.contains(&format!("job{n}")))
+            .collect();
+        assert_eq!(found, [number]);
+    };
+    drop(twin);
+    has_only(&start(5), 8);
+    drop(nodes);
+    for number in (0..8).rev() {
+        has_only(&start(number), number);
+    }
+}
+
+#[test]
+fn commands_find_the_default_directory_and_none_means_none() {
+    let home = tempfile::tempdir().unwrap();
+    let client = format!("{}:24301", own_ip());
+    let config = path(&home, "node.toml");
+    fs::write(&config, format!("client = '{client}'")).unwrap();
+    let succeeds = |arguments: &[&str]| {
+        let mut command = tidings(arguments);
+        command
+            .env("XDG_STATE_HOME", home.path())
+            .env("HOME", home.path());
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    };
+    let node = Node::of(run_in(&home, &["--config", &config, "--data-dir=none"]));
+    submit(&node.client);
+    drop(node);
+    assert_eq!(fs::read_dir(&home).unwrap().count(), 1);
+
+    let node = Node::of(run_in(&home, &["--config", &config]));
+    submit(&node.client);
+    succeeds(&["reload", "--config", &config]);
+    succeeds(&["backup", &path(&home, "backup"), "--config", &config]);
+    assert_eq!(job_count(&node), 1);
+    drop(node);
+    succeeds(&["start", "--client", &client]);
+    let list = said(&mut tidings(&["job", "list", "--server", &client]));
+    succeeds(&["stop", "--client", &client]);
+    has(&list, &["invoice"]);
+}
+
+#[test]
+fn node_that_cannot_store_its_jobs_asks_for_a_directory_or_for_none() {
+    let home = tempfile::tempdir().unwrap();
+    // Not even root can create a directory in a file.
+    fs::write(path(&home, "tidings"), "").unwrap();
+    is_refused(run_in(&home, &["--client=none"]), &["--data-dir none"]);
 }
 
 fn doctor(node: &Node) -> String {

@@ -1,4 +1,5 @@
 use std::cell::RefCell;
+use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -188,6 +189,9 @@ impl Node {
 
     /// Starts a node with this command, and waits until it listens.
     pub(crate) fn of(mut command: Command) -> Self {
+        if would_store_in_home(&command) {
+            command.env("TIDINGS_DATA_DIR", "none");
+        }
         command.args(["--log-format", "json"]);
         let running = Running::start(command);
         let line: Value = serde_json::from_str(&running.says("listening")).unwrap();
@@ -224,6 +228,22 @@ impl Node {
     pub(crate) fn publish(&self, arguments: &[&str]) {
         printed(&[&["pub", "--server", &self.client], arguments].concat());
     }
+}
+
+/// Whether the command runs a node whose data directory would be in the home of the user who runs the tests.
+fn would_store_in_home(command: &Command) -> bool {
+    let arguments: Vec<_> = command.get_args().collect();
+    let variable = |name| command.get_envs().find(|(key, _)| *key == name)?.1;
+    let flag = arguments.windows(2).find(|pair| pair[0] == "--config");
+    let file = flag
+        .map(|pair| pair[1])
+        .or_else(|| variable("TIDINGS_CONFIG"));
+    let settings = file.and_then(|file| fs::read_to_string(file).ok());
+    arguments.iter().any(|argument| *argument == "run")
+        && !settings.is_some_and(|text| text.contains("data_dir"))
+        && ["TIDINGS_DATA_DIR", "XDG_STATE_HOME"]
+            .into_iter()
+            .all(|name| variable(name).is_none())
 }
 
 /// Returns an IP address of this machine that no other test uses, so

@@ -71,7 +71,14 @@ fn empty_variables_count_as_not_set() {
 
 #[test]
 fn a_node_logs_with_the_level_that_was_meant() {
-    let mut command = tidings(&["run", "--client", "none", "--http", "none"]);
+    let mut command = tidings(&[
+        "run",
+        "--client",
+        "none",
+        "--http",
+        "none",
+        "--data-dir=none",
+    ]);
     command.env("TIDINGS_LOG", "warning");
     command.env("TIDINGS_COLOUR", "blue");
     Running::start(command).says("matches no setting");
@@ -100,7 +107,14 @@ fn no_color_turns_colors_off() {
     // The second command ends because no machine has this address.
     for arguments in [
         ["config", "chekc"].as_slice(),
-        &["run", "--client", "none", "--http", "192.0.2.1:1"],
+        &[
+            "run",
+            "--client",
+            "none",
+            "--http",
+            "192.0.2.1:1",
+            "--data-dir=none",
+        ],
     ] {
         let colored = shown_in_terminal(arguments, "");
         assert!(colored.contains(colors), "{colored}");

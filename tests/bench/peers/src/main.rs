@@ -120,6 +120,7 @@ fn start_node(program: &Path, directory: &Path, files: [&str; 3]) -> Result<Chil
     let mut command = Command::new(program);
     command.args([
         "run",
+        "--data-dir=none",
         "--name",
         "node",
         "--listen",

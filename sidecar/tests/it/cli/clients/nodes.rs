@@ -41,6 +41,7 @@ fn an_address_in_use_is_named() {
     let node = Node::start(&[]);
     let told = complaint(tidings(&[
         "run",
+        "--data-dir=none",
         "--client",
         &node.client,
         "--http",

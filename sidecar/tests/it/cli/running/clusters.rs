@@ -243,6 +243,10 @@ fn dev_runs_a_cluster_and_tells_how_to_reach_it() {
             addresses.push((words[1].clone(), words[2].clone()));
         }
     }
+    assert!(
+        told.lines()
+            .any(|line| line.unwrap().contains("only in memory"))
+    );
     let (first, last) = (&addresses[0], &addresses[1]);
     let wait = ["--barrier", "--timeout", "20s"];
     let subscribe = ["sub", "--count", "1", "--server", &last.0, "weather.>"];

@@ -111,7 +111,14 @@ impl Silent {
         let any = || TcpListener::bind("127.0.0.1:0").unwrap();
         let free = [any(), any()].map(|listener| listener.local_addr().unwrap().to_string());
         let [client, http] = free;
-        let mut command = tidings(&["run", "--client", &client, "--http", &http]);
+        let mut command = tidings(&[
+            "run",
+            "--client",
+            &client,
+            "--http",
+            &http,
+            "--data-dir=none",
+        ]);
         let child = command.stderr(log).spawn().unwrap();
         let mut node = Self {
             child,

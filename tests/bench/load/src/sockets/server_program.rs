@@ -56,9 +56,9 @@ impl ServerProgram {
                     command.arg("--tls-dir").arg(certificate);
                     command.args(["--listen", &mine.peer.to_string()]);
                 }
-                if let Some(data) = data {
-                    command.arg("--data-dir").arg(data);
-                }
+                command
+                    .arg("--data-dir")
+                    .arg(data.unwrap_or_else(|| "none".into()));
                 for other in others() {
                     command.args(["--seed", &other.to_string()]);
                 }

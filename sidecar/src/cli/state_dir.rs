@@ -104,7 +104,7 @@ impl StateDir {
     }
 }
 
-fn file_name(client: SocketAddr) -> String {
+pub(super) fn file_name(client: SocketAddr) -> String {
     format!("{}-{}", client.ip(), client.port())
 }
 
