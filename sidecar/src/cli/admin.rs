@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Args;
 
 use crate::cli::output;
-use crate::cli::run::control_socket::{Connection, Request};
+use crate::cli::run::control_socket::Request;
 use crate::cli::setup::files_args::NodeFilesArgs;
 
 /// Make the node on this machine read its certificates, identities, roles and rates again
@@ -58,7 +58,11 @@ pub(crate) fn open_input(path: &Path) -> anyhow::Result<Box<dyn Read>> {
 
 fn ask(node: &NodeFilesArgs, request: &Request, alternative: &str) -> anyhow::Result<()> {
     let data = node.find()?.map(|files| files.data);
-    let connection = data.as_deref().map(Connection::open).transpose()?.flatten();
+    let connection = data
+        .as_deref()
+        .map(|data| node.connect(data))
+        .transpose()?
+        .flatten();
     let connection = connection.with_context(|| {
         let problem = match &data {
             Some(data) => format!(

@@ -16,7 +16,7 @@ use clap::Args;
 use tidings_servers::tls::files::PRIVATE;
 
 use crate::cli::node_files::{INCARNATION, NodeFiles};
-use crate::cli::run::control_socket::{Connection, Request};
+use crate::cli::run::control_socket::Request;
 use crate::cli::run::run_lock;
 use crate::cli::setup::files_args::NodeFilesArgs;
 use crate::cli::{archive, output};
@@ -38,15 +38,15 @@ pub(crate) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     let files = args.node.find()?;
     let files = files.context("data_dir is `none`, so the node stores nothing")?;
     let contents = match args.file == Path::new("-") {
-        true => write_to_stdout(&files),
-        false => write_to_file(&files, &args.file),
+        true => write_to_stdout(args, &files),
+        false => write_to_file(args, &files),
     };
     let contents = contents.context("there is no new backup")?;
     output::write_stderr(format_args!("The backup has the node's {contents}."));
     Ok(())
 }
 
-fn write_to_stdout(files: &NodeFiles) -> anyhow::Result<String> {
+fn write_to_stdout(args: &BackupArgs, files: &NodeFiles) -> anyhow::Result<String> {
     let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     ensure!(
         !stdout.is_terminal(),
@@ -56,10 +56,11 @@ fn write_to_stdout(files: &NodeFiles) -> anyhow::Result<String> {
     if stdout.metadata()?.is_file() {
         stdout.set_permissions(Permissions::from_mode(PRIVATE))?;
     }
-    write(files, &stdout)
+    write(args, files, &stdout)
 }
 
-fn write_to_file(files: &NodeFiles, path: &Path) -> anyhow::Result<String> {
+fn write_to_file(args: &BackupArgs, files: &NodeFiles) -> anyhow::Result<String> {
+    let path = &args.file;
     ensure!(
         !fs::symlink_metadata(path).is_ok_and(|existing| !existing.is_file()),
         "{} is not a regular file; name one, or `-` for standard output",
@@ -76,7 +77,7 @@ fn write_to_file(files: &NodeFiles, path: &Path) -> anyhow::Result<String> {
     // Ignore a failure: on a file system without locks, `remove_abandoned` cannot lock the draft
     // either, and leaves it alone.
     let _ = file.try_lock();
-    let written = write(files, &file).and_then(|contents| {
+    let written = write(args, files, &file).and_then(|contents| {
         let placed = file.sync_all().and_then(|()| fs::rename(&draft, path));
         placed.with_context(problem)?;
         // Some file systems cannot flush directories.
@@ -99,9 +100,9 @@ fn remove_abandoned(dir: &Path, prefix: &str) {
 }
 
 /// Returns the list of the contents, for people.
-fn write(files: &NodeFiles, to: &File) -> anyhow::Result<String> {
+fn write(args: &BackupArgs, files: &NodeFiles, to: &File) -> anyhow::Result<String> {
     let mut compressed = archive::compress(to)?;
-    let contents = if let Some(node) = Connection::open(&files.data)? {
+    let contents = if let Some(node) = args.node.connect(&files.data)? {
         node.ask(&Request::Backup, &mut compressed)?
     } else {
         let data = files.data.display();

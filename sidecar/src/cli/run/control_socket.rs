@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{mem, thread};
 
@@ -44,7 +44,11 @@ pub(super) struct Listener {
 }
 
 /// A command's end.
-pub(crate) struct Connection(UnixStream);
+pub(crate) struct Connection {
+    stream: UnixStream,
+    /// How long the node may be silent.
+    timeout: Duration,
+}
 
 /// Writes each buffer as one chunk.
 struct Chunks<'a>(&'a UnixStream);
@@ -138,11 +142,23 @@ impl Write for Chunks<'_> {
 }
 
 impl Connection {
-    /// Returns none if no node listens in the directory.
-    pub(crate) fn open(data_dir: &Path) -> anyhow::Result<Option<Self>> {
+    /// Returns none if no node listens in the directory. Each later wait for the node ends after `timeout`.
+    pub(crate) fn open(data_dir: &Path, timeout: Duration) -> anyhow::Result<Option<Self>> {
+        // Connecting blocks once a frozen node's backlog is full, and so does a disk that hangs.
+        let (sender, connected) = mpsc::sync_channel(1);
+        let dir = data_dir.to_owned();
+        thread::Builder::new()
+            .spawn(move || sender.send(with_short_path(&dir, |path| UnixStream::connect(path))))?;
         let dir = data_dir.display();
-        match with_short_path(data_dir, |path| UnixStream::connect(path)) {
-            Ok(stream) => Ok(Some(Self(stream))),
+        match connected
+            .recv_timeout(timeout)
+            .map_err(|_| silence(timeout))?
+        {
+            Ok(stream) => {
+                stream.set_read_timeout(Some(timeout))?;
+                stream.set_write_timeout(Some(timeout))?;
+                Ok(Some(Self { stream, timeout }))
+            }
             Err(error) => match error.kind() {
                 ErrorKind::NotFound | ErrorKind::ConnectionRefused => Ok(None),
                 ErrorKind::PermissionDenied => Err(anyhow!(
@@ -156,25 +172,36 @@ impl Connection {
     /// Copies the node's output, and returns its text.
     pub(crate) fn ask(self, request: &Request, output: &mut dyn Write) -> anyhow::Result<String> {
         const BROKEN: &str = "the node has not finished its answer; it may have stopped";
-        let mut stream = &self.0;
+        let explain = |error: io::Error| match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => silence(self.timeout),
+            _ => anyhow::Error::new(error).context(BROKEN),
+        };
+        let mut stream = &self.stream;
         let line = serde_json::to_string(request)? + "\n";
-        stream.write_all(line.as_bytes()).context(BROKEN)?;
+        stream.write_all(line.as_bytes()).map_err(explain)?;
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let mut length = [0; 4];
-            stream.read_exact(&mut length).context(BROKEN)?;
+            stream.read_exact(&mut length).map_err(explain)?;
             let chunk = chunk.get_mut(..u32::from_be_bytes(length) as usize);
             let chunk = chunk.context(BROKEN)?;
             if chunk.is_empty() {
                 break;
             }
-            stream.read_exact(chunk).context(BROKEN)?;
+            stream.read_exact(chunk).map_err(explain)?;
             output.write_all(chunk)?;
         }
-        let result: Result<String, String> =
-            serde_json::from_reader(BufReader::new(stream)).context(BROKEN)?;
+        let result: Result<String, String> = serde_json::from_reader(BufReader::new(stream))
+            .map_err(|error| explain(error.into()))?;
         result.map_err(anyhow::Error::msg)
     }
+}
+
+fn silence(timeout: Duration) -> anyhow::Error {
+    anyhow!(
+        "the node has not answered for {}; it may be frozen, or its disk may hang. It may still carry out the request",
+        humantime::format_duration(timeout)
+    )
 }
 
 /// The path of a socket has at most about 100 bytes. On Linux, a descriptor of the directory is a shorter name for it.

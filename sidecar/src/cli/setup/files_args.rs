@@ -3,15 +3,17 @@
 use std::path::{self, Path, PathBuf};
 
 use clap::Args;
+use tidings::config::Time;
 
 use super::place::Place;
 use crate::cli::default_data_dir::DefaultDataDir;
 use crate::cli::node_files::{INCARNATION, NodeFiles};
+use crate::cli::run::control_socket::Connection;
 use crate::cli::run::run_lock;
 use crate::settings::file::read_toml;
 use crate::settings::{NO_DATA_DIR, SettingsArgs};
 
-/// The flags that name a node by its files.
+/// The flags that name a node by its files, and limit the wait for it.
 #[derive(Debug, Args)]
 pub(crate) struct NodeFilesArgs {
     /// The --dir of `tidings init`, `join` or `start`
@@ -33,9 +35,17 @@ pub(crate) struct NodeFilesArgs {
         hide_env_values = true
     )]
     data_dir: Option<PathBuf>,
+    /// Fail if the node is silent for this long. The command may take longer while it makes progress
+    #[arg(long, value_name = "TIME", default_value = "30s")]
+    timeout: Time<1, 86_400_000>,
 }
 
 impl NodeFilesArgs {
+    /// Returns none if no node runs in the directory.
+    pub(crate) fn connect(&self, data_dir: &Path) -> anyhow::Result<Option<Connection>> {
+        Connection::open(data_dir, self.timeout.get())
+    }
+
     /// Returns none if the node has no data directory.
     pub(crate) fn find(&self) -> anyhow::Result<Option<NodeFiles>> {
         if self.dir.is_some() || self.config.is_none() && self.data_dir.is_none() {

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
+use rustix::process::Signal;
 use serde_json::Value;
 use tidings::config::{Net, SystemNet};
 use tokio::runtime::Builder;
@@ -127,6 +128,25 @@ fn stalled_backup_keeps_its_moment_and_does_not_hold_up_the_node() {
     assert_eq!(backup.end().0, Some(0));
     let restored = start_restored(&file, &path(&root, "restored"));
     assert_eq!(jobs(&restored, &[]), before);
+}
+
+#[test]
+fn commands_give_up_on_a_frozen_node() {
+    let root = tempfile::tempdir().unwrap();
+    let [data, file] = ["data", "backup"].map(|name| path(&root, name));
+    fs::write(&file, "the last backup").unwrap();
+    let node = Node::start(&["--data-dir", &data]);
+    node.running.signal(Signal::STOP);
+    for command in [
+        &["backup", &file][..],
+        &["reload"],
+        &["tls", "install", &file],
+    ] {
+        let mut command = tidings(command);
+        command.args(["--data-dir", &data, "--timeout=200ms"]);
+        assert!(complaint(command).contains("it may be frozen"));
+    }
+    assert_eq!(fs::read_to_string(file).unwrap(), "the last backup");
 }
 
 #[test]
