@@ -44,7 +44,9 @@ pub mod assured {
 ///
 /// Start at [`Node::snapshot`].
 pub mod backup {
-    pub use crate::node::backup::{SnapshotFile, prepare_restored};
+    #[cfg(feature = "jobs")]
+    pub use crate::features::jobs::store::merge::merge_stores;
+    pub use crate::node::backup::{HISTORY_IS_INCOMPLETE, SnapshotFile, prepare_restored};
 }
 
 /// The numbered changes of MCP servers, which a replica can ask for after it has missed some.

@@ -209,17 +209,31 @@ impl Histories {
             self.unwritten.notify_one();
         }
         if is_late && self.has_unrecorded.load(Relaxed) {
-            *last_number = now.unix_us.max(*last_number + 1);
-            state.store.open(self.log, &self.origin);
-            let key = state
-                .store
-                .append_gap(self.log, (*last_number, now.unix_us), None, now);
-            state.announce(key);
-            self.recorded.notify_one();
+            self.append_gap(&mut last_number, state, now);
         }
         if has_new_rule {
             state.bells.ring_for_rules();
         }
+    }
+
+    /// Tells the readers of all topics that messages may be missing before the next one.
+    pub(crate) fn note_loss(&self) {
+        if self.has_rules() {
+            let mut last_number = self.last_number.lock();
+            let (mut state, now) = self.lock();
+            self.append_gap(&mut last_number, &mut state, now);
+            self.unwritten.notify_one();
+        }
+    }
+
+    fn append_gap(&self, last_number: &mut u64, state: &mut State, now: Now) {
+        *last_number = now.unix_us.max(*last_number + 1);
+        state.store.open(self.log, &self.origin);
+        let key = state
+            .store
+            .append_gap(self.log, (*last_number, now.unix_us), None, now);
+        state.announce(key);
+        self.recorded.notify_one();
     }
 
     /// Removes expired messages, for as long as the node runs.

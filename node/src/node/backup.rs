@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::{Node, data_dir, fence_bound};
@@ -59,6 +60,27 @@ impl Node {
     }
 }
 
+impl Node {
+    /// Adds a gap to a restored history, because the messages after the backup are lost.
+    pub(super) fn report_restored_history(&self) {
+        let mark = self
+            .config()
+            .data_dir
+            .as_ref()
+            .map(|dir| dir.join(HISTORY_IS_INCOMPLETE));
+        let Some(mark) = mark.filter(|mark| mark.exists()) else {
+            return;
+        };
+        let histories = Arc::clone(&self.sessions().features.histories);
+        histories.note_loss();
+        self.spawn(async move {
+            histories.hand_over().await;
+            // If the file stays, the next run only reports another gap.
+            let _ = spawn_blocking(|| fs::remove_file(mark)).await;
+        });
+    }
+}
+
 impl SnapshotFile {
     /// The file's name in the data directory.
     pub fn name(&self) -> &'static str {
@@ -97,7 +119,7 @@ impl fmt::Debug for SnapshotFile {
 /// # Errors
 /// If a file cannot be written.
 pub fn prepare_restored(data_dir: &Path, backed_up: Duration, now: Duration) -> io::Result<()> {
-    history::file::remove_ends(data_dir)?;
+    replace_data_file(&data_dir.join(HISTORY_IS_INCOMPLETE), &[], 0o644)?;
     let elapsed = now.saturating_sub(backed_up);
     let advance = |name, in_units: fn(&Duration) -> u128, margin| {
         let path = data_dir.join(name);
@@ -129,5 +151,8 @@ fn open(dir: &Path, name: &str) -> io::Result<Option<(u64, Box<dyn Read + Send>)
     Ok(Some((bytes, Box::new(file.take(bytes)))))
 }
 
+/// The file with which [`prepare_restored`] makes the next run report a gap to the readers of all histories. Remove it
+/// if the node's peers have the later messages.
+pub const HISTORY_IS_INCOMPLETE: &str = "history.incomplete";
 /// Fencing numbers still grow if the new machine's clock is up to this far behind the old machine's.
 const CLOCK_MARGIN: Duration = Duration::from_secs(60);

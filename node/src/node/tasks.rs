@@ -65,6 +65,7 @@ impl Node {
             self.spawn(data_dir::store_incarnation(dir, self.incarnation()));
         }
         self.spawn(repair::offer(Arc::clone(sessions)));
+        self.report_restored_history();
         self.spawn_history();
         #[cfg(feature = "jobs")]
         self.spawn_jobs(queues.job_inputs);

@@ -1,9 +1,11 @@
 //! The format of a backup: a tar archive in one zstd frame, whose checksum reveals any damage.
 //!
 //! It has `backup.json`, `tidings.toml`, and the folders `tls`, `data` and `files`. The last one has the
-//! [files that the settings name](named_files).
+//! [files that the settings name](named_files). A backup of a cluster also has the folder `peers`, with
+//! [the store of jobs of each peer](peer_stores).
 
 pub(crate) mod named_files;
+pub(crate) mod peer_stores;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -13,19 +15,22 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
-use tidings::Node;
 use tidings::config::{Net, SystemNet};
 use tidings::identity::RevocationList;
 use tidings::policy::SignedPolicy;
+use tidings::view::NodeRun;
+use tidings::{Node, NodeId};
 use tidings_servers::tls::files::{self, CA_KEY, PRIVATE};
 
-use crate::cli::node_files::{LASTING_DATA, NodeFiles, is_data};
+use self::peer_stores::PeerStore;
+use crate::cli::node_files::{LASTING_DATA, NodeFiles, is_data, known_peers};
 use crate::settings::file::{read_text, read_toml};
 
 pub(crate) const SETTINGS: &str = "tidings.toml";
 pub(crate) const TLS: &str = "tls";
 pub(crate) const DATA: &str = "data";
 pub(crate) const NAMED: &str = "files";
+pub(crate) const PEER_STORES: &str = "peers";
 const MANIFEST: &str = "backup.json";
 
 /// The first entry of an archive.
@@ -35,6 +40,19 @@ pub(crate) struct Manifest {
     pub(crate) unix_ms: u64,
     /// The name in [`NAMED`] of each file that the settings name, by its path as it is written there.
     pub(crate) named_files: BTreeMap<String, String>,
+    /// In a backup of a cluster, the node that has taken it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_node: Option<NodeId>,
+}
+
+/// The nodes whose jobs a backup has.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Extent {
+    Node,
+    Cluster,
+    /// The nodes of the cluster that can send their jobs now.
+    Reachable,
 }
 
 /// A file other than data, which is small enough for memory.
@@ -55,20 +73,16 @@ pub(crate) fn compress<W: Write>(to: W) -> io::Result<zstd::Encoder<'static, W>>
 pub(crate) fn write(
     files: &NodeFiles,
     node: Option<&Node>,
+    extent: Extent,
     to: &mut dyn Write,
 ) -> anyhow::Result<String> {
-    if let Some(jobs) = node.map(Node::job_stats) {
-        ensure!(
-            !jobs.is_store_damaged,
-            "the store of jobs is damaged; keep your earlier backups, and run `tidings job repair`"
-        );
-        ensure!(
-            !jobs.is_store_stalled,
-            "the store of jobs has stalled; `tidings doctor` says why"
-        );
-    }
+    node.map(peer_stores::check).transpose()?;
+    let cluster_node = node.filter(|_| extent != Extent::Node);
+    let found = cluster_node.map(|node| find_peers(files, node, extent));
+    let (peers, missing) = found.transpose()?.unwrap_or_default();
     let mut manifest = Manifest {
-        format: FORMAT,
+        format: cluster_node.map_or(FORMAT, |_| CLUSTER_FORMAT),
+        cluster_node: cluster_node.map(|node| node.name().clone()),
         unix_ms: SystemNet.unix_time().as_millis() as u64,
         named_files: BTreeMap::new(),
     };
@@ -109,19 +123,61 @@ pub(crate) fn write(
             append(&format!("{DATA}/{name}"), PRIVATE, bytes, &mut file)?;
         }
     }
+    let mut contents = describe(files);
+    if let Some(node) = cluster_node {
+        for peer in &peers {
+            let mut store = PeerStore::open(node, peer)?;
+            if store.bytes > 0 {
+                append(
+                    &format!("{PEER_STORES}/{}", peer.node),
+                    PRIVATE,
+                    store.bytes,
+                    &mut store,
+                )?;
+            }
+        }
+        contents += &format!(". Nodes whose jobs it has: {}", peers.len() + 1);
+        if !missing.is_empty() {
+            contents += &format!(". It may lack jobs, because {}", missing.join(", and "));
+        }
+        if files.tls.is_some() && !has_authority(files) {
+            contents += ". It lacks the key of the cluster's authority, which is on the first node unless you keep it offline";
+        }
+    }
     archive.finish()?;
-    Ok(describe(files))
+    Ok(contents)
+}
+
+/// Returns the peers that can send their jobs, and the reasons why others cannot.
+fn find_peers(
+    files: &NodeFiles,
+    node: &Node,
+    extent: Extent,
+) -> anyhow::Result<(Vec<NodeRun>, Vec<String>)> {
+    let (peers, mut missing) = peer_stores::survey(node);
+    if peers.is_empty() && missing.is_empty() && !known_peers(&files.data).is_empty() {
+        missing.push("the node has had peers, but reaches none".into());
+    }
+    ensure!(
+        missing.is_empty() || extent == Extent::Reachable,
+        "it could lack jobs, because {}; add --allow-missing to take it anyway",
+        missing.join(", and ")
+    );
+    Ok((peers, missing))
+}
+
+fn has_authority(files: &NodeFiles) -> bool {
+    files.tls.iter().any(|dir| dir.join(CA_KEY).exists())
 }
 
 fn describe(files: &NodeFiles) -> String {
-    let has_authority = files.tls.iter().any(|dir| dir.join(CA_KEY).exists());
     let contents = match (&files.settings, &files.tls) {
         (Some(_), Some(_)) => "settings, certificates and data",
         (Some(_), None) => "settings and data",
         (None, Some(_)) => "certificates and data, but no settings",
         (None, None) => "data, but no settings or certificates",
     };
-    match has_authority {
+    match has_authority(files) {
         true => format!("{contents}. It also has the key of the cluster's authority"),
         false => contents.to_owned(),
     }
@@ -205,7 +261,7 @@ pub(crate) fn unpack(backup: impl Read, dir: &Path) -> anyhow::Result<Manifest> 
     ensure!(*first.path_bytes() == *MANIFEST.as_bytes(), DAMAGED);
     let manifest: Manifest = serde_json::from_reader(first).context(DAMAGED)?;
     ensure!(
-        manifest.format == FORMAT,
+        [FORMAT, CLUSTER_FORMAT].contains(&manifest.format),
         "a later version has written the backup; upgrade this program"
     );
     for entry in entries {
@@ -230,9 +286,9 @@ pub(crate) fn unpack(backup: impl Read, dir: &Path) -> anyhow::Result<Manifest> 
 fn allowed_name(name: &Path) -> Option<PathBuf> {
     let is_allowed = match name.components().collect::<Vec<_>>()[..] {
         [Component::Normal(file)] => file == SETTINGS,
-        [Component::Normal(folder), Component::Normal(_)] => {
-            folder == TLS || folder == DATA || folder == NAMED
-        }
+        [Component::Normal(folder), Component::Normal(_)] => [TLS, DATA, NAMED, PEER_STORES]
+            .iter()
+            .any(|allowed| folder == *allowed),
         _ => false,
     };
     is_allowed.then(|| name.into())
@@ -257,6 +313,8 @@ fn copy_sparsely(from: &mut impl Read, mut to: File) -> anyhow::Result<()> {
 }
 
 const FORMAT: u32 = 1;
+/// Earlier releases refuse this number, and so cannot restore only a part of the jobs.
+const CLUSTER_FORMAT: u32 = 2;
 const DAMAGED: &str = "the file is damaged or cut off, or is not from `tidings backup`";
 const SMALL_BYTES_MAX: u64 = 64 << 20;
 const BLOCK_BYTES: usize = 1 << 20;

@@ -3,6 +3,7 @@
 //! A running node writes its own [archive], because only it can read its store consistently. The command
 //! compresses that archive, so that the node's processors stay free. Nothing here overwrites a node's files.
 
+mod probe;
 pub(crate) mod restore;
 
 use std::fs::{self, File, Permissions};
@@ -15,7 +16,8 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use tidings_servers::tls::files::PRIVATE;
 
-use crate::cli::node_files::{INCARNATION, NodeFiles};
+use crate::cli::archive::Extent;
+use crate::cli::node_files::{INCARNATION, NodeFiles, known_peers};
 use crate::cli::run::control_socket::Request;
 use crate::cli::run::run_lock;
 use crate::cli::setup::files_args::NodeFilesArgs;
@@ -30,6 +32,13 @@ pub(crate) struct BackupArgs {
     /// The file, such as n1.tar.zst, or `-` for standard output. An existing file is replaced once the
     /// backup is complete
     file: PathBuf,
+    /// Add the jobs of all other nodes, so that the file can restore the cluster after the loss of all its machines.
+    /// Run this on the first node, which has the authority's key
+    #[arg(long)]
+    cluster: bool,
+    /// With --cluster: leave out the nodes that are down or cannot send their jobs, instead of failing
+    #[arg(long, requires = "cluster")]
+    allow_missing: bool,
     #[command(flatten)]
     node: NodeFilesArgs,
 }
@@ -43,6 +52,11 @@ pub(crate) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     };
     let contents = contents.context("there is no new backup")?;
     output::write_stderr(format_args!("The backup has the node's {contents}."));
+    if !args.cluster && !known_peers(&files.data).is_empty() {
+        output::write_stderr(
+            "It lacks the jobs and schedules that only other nodes store. `tidings backup --cluster` includes them.",
+        );
+    }
     Ok(())
 }
 
@@ -103,12 +117,21 @@ fn remove_abandoned(dir: &Path, prefix: &str) {
 fn write(args: &BackupArgs, files: &NodeFiles, to: &File) -> anyhow::Result<String> {
     let mut compressed = archive::compress(to)?;
     let contents = if let Some(node) = args.node.connect(&files.data)? {
-        node.ask(&Request::Backup, &mut compressed)?
+        let request = match (args.cluster, args.allow_missing) {
+            (false, _) => Request::Backup,
+            (true, false) => Request::BackupOf(Extent::Cluster),
+            (true, true) => Request::BackupOf(Extent::Reachable),
+        };
+        node.ask(&request, &mut compressed)?
     } else {
         let data = files.data.display();
         ensure!(
             files.data.join(INCARNATION).try_exists()?,
             "no node has run in {data}; name the node with --dir, --config or --data-dir"
+        );
+        ensure!(
+            !args.cluster,
+            "no node answers in {data}, and --cluster needs a running one"
         );
         let _lock = run_lock::hold(&files.data)?.with_context(|| {
             format!(
@@ -116,7 +139,7 @@ fn write(args: &BackupArgs, files: &NodeFiles, to: &File) -> anyhow::Result<Stri
                  than this program; try again, or stop it"
             )
         })?;
-        archive::write(files, None, &mut compressed)?
+        archive::write(files, None, Extent::Node, &mut compressed)?
     };
     compressed.finish()?;
     Ok(contents)

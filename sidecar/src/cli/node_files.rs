@@ -1,7 +1,10 @@
 //! The places and names of a node's files.
 
-use std::path::PathBuf;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
+use tidings::backup::HISTORY_IS_INCOMPLETE;
 use tidings::config::CLUSTER_RECORD;
 use tidings::identity::RevocationList;
 use tidings::policy::SignedPolicy;
@@ -22,6 +25,14 @@ pub(crate) fn is_data(name: &str) -> bool {
     LASTING_DATA.contains(&name) || OTHER_DATA.contains(&name) || has_prefix
 }
 
+/// Returns the addresses of the last peers that the node of a data directory has had.
+pub(crate) fn known_peers(data_dir: &Path) -> Vec<SocketAddr> {
+    let text = fs::read_to_string(data_dir.join(PEERS)).unwrap_or_default();
+    text.lines()
+        .filter_map(|line| line.split_once(' ')?.1.parse().ok())
+        .collect()
+}
+
 /// The directory of the package's service, and that of its settings.
 pub(crate) const SERVICE_DIR: &str = "/var/lib/tidings";
 pub(crate) const SERVICE_SETTINGS_DIR: &str = "/etc/tidings";
@@ -39,6 +50,7 @@ pub(crate) const STAGING: &str = ".restoring";
 /// The files of the data directory that belong in a backup.
 pub(crate) const LASTING_DATA: &[&str] = &[
     CLUSTER_RECORD,
+    HISTORY_IS_INCOMPLETE,
     INCARNATION,
     JOBS,
     PEERS,

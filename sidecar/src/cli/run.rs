@@ -31,6 +31,7 @@ use tracing::{error, info, warn};
 
 use self::background::{Background, Listeners};
 use self::reload::{FixedSettings, Reloader};
+use crate::cli::archive::peer_stores;
 use crate::cli::default_data_dir::DefaultDataDir;
 use crate::cli::node_files::{NodeFiles, STAGING};
 use crate::cli::signals::{self, StopSignals};
@@ -189,6 +190,7 @@ async fn run_once(
         in_force,
         reloads,
     );
+    peer_stores::serve(sidecar.node());
     if let Some(files) = files {
         control::start(sidecar.node(), files, reloader);
     }

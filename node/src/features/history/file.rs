@@ -8,9 +8,7 @@
 //! A clean shutdown appends [`Record::End`]. A file without that record may lack any number of later messages.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -26,7 +24,7 @@ use super::Histories;
 use super::cursor::Positions;
 use super::page::{Excerpt, Page};
 use crate::core::atomic_file::WRITE_AGAIN;
-use crate::core::disk::{Disk, DiskFile, SystemFile, open_when_free};
+use crate::core::disk::{Disk, DiskFile, open_when_free};
 use crate::core::questions::{decode, encode_into};
 use crate::features::last_values::value::Value;
 
@@ -313,28 +311,6 @@ impl HistoryFile {
         }
         has_more
     }
-}
-
-/// Removes [`Record::End`] from restored files, because the node may have recorded more messages after the backup.
-pub(crate) fn remove_ends(data_dir: &Path) -> io::Result<()> {
-    let end = end_record();
-    for path in FILES
-        .map(|name| data_dir.join(name))
-        .iter()
-        .filter(|path| path.exists())
-    {
-        let file = SystemFile(File::options().read(true).write(true).open(path)?);
-        let Some(offset) = file.size()?.checked_sub(end.len() as u64) else {
-            continue;
-        };
-        let mut last = vec![0; end.len()];
-        file.read(offset, &mut last)?;
-        if last == end {
-            file.resize(offset)?;
-            file.sync()?;
-        }
-    }
-    Ok(())
 }
 
 fn end_record() -> Vec<u8> {

@@ -10,6 +10,7 @@ pub(super) mod error;
 mod journal;
 pub(super) mod keys;
 pub(super) mod loads;
+pub(crate) mod merge;
 mod migration;
 mod recent;
 pub(crate) mod repair;

@@ -9,15 +9,16 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use tidings::backup::prepare_restored;
+use tidings::backup::{HISTORY_IS_INCOMPLETE, merge_stores, prepare_restored};
 use tidings::config::{Net, SystemNet};
 use tidings::jobs::count_unfinished;
 use tidings_servers::join::Issuer;
 use tidings_servers::tls::files;
 
+use super::probe;
 use crate::cli::admin::open_input;
-use crate::cli::archive::{self, DATA, Manifest, NAMED, SETTINGS, TLS, named_files};
-use crate::cli::node_files::{JOBS, LOCK, STAGING};
+use crate::cli::archive::{self, DATA, Manifest, NAMED, PEER_STORES, SETTINGS, TLS, named_files};
+use crate::cli::node_files::{JOBS, LOCK, STAGING, known_peers};
 use crate::cli::output;
 use crate::cli::run::run_lock;
 use crate::cli::setup::place::{Place, create_dir, shell_word};
@@ -26,7 +27,9 @@ use crate::cli::setup::{moving, settings_file};
 /// Recreate a node on this machine from a file of `tidings backup`
 ///
 /// The command overwrites nothing, and does not start the node. The original node must never run again.
-/// Jobs that have finished since the backup run again, unless a peer still has their results.
+///
+/// If a peer of the node still runs, the backup's jobs are left out, because the cluster has their present state.
+/// If none answers, choose with --with-jobs or --no-jobs.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// The backup, or `-` for standard input
@@ -40,6 +43,10 @@ pub(crate) struct RestoreArgs {
     /// Leave out the jobs and schedules, because the node's peers have taken them over
     #[arg(long)]
     no_jobs: bool,
+    /// Restore the jobs and schedules, because the cluster has lost them. Those that have finished or were deleted since the
+    /// backup may run again
+    #[arg(long, conflicts_with = "no_jobs")]
+    with_jobs: bool,
 }
 
 /// The directory in which a backup is unpacked. It is removed with this value.
@@ -66,12 +73,24 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let staging = Staging::create(&data)?;
     let manifest = archive::unpack(backup, &staging.0).context("nothing is restored")?;
     let staged_data = staging.0.join(DATA);
-    if args.no_jobs {
+    let peers = known_peers(&staged_data);
+    let has_survivors = !args.with_jobs && probe::any_answers(&peers);
+    if args.no_jobs || has_survivors {
         files::remove(&staged_data.join(JOBS))?;
+    } else {
+        merge_peer_stores(&staging, &manifest).context("nothing is restored")?;
+        ensure!(
+            args.with_jobs || peers.is_empty() || count_unfinished(&staged_data).unwrap_or(0) == 0,
+            "nothing is restored, because the backup has unfinished jobs, and no peer of the node answers; add \
+             --with-jobs if the cluster has lost its data, or --no-jobs if the peers have kept theirs"
+        );
     }
     let backed_up = Duration::from_millis(manifest.unix_ms);
     let now = SystemNet.unix_time();
     prepare_restored(&staged_data, backed_up, now)?;
+    if has_survivors {
+        files::remove(&staged_data.join(HISTORY_IS_INCOMPLETE))?;
+    }
     if now < backed_up {
         output::write_stderr(
             "warning: this machine's clock is earlier than the backup, so fencing numbers may repeat; \
@@ -84,7 +103,25 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         Some(place) => restore_place(place, &staging, &manifest, owner)?,
         None => format!("tidings run --data-dir {} …", shell_word(&data)),
     };
-    report(&data, backed_up, &start)
+    report(&data, backed_up, &start, has_survivors && !args.no_jobs)
+}
+
+/// Adds the jobs of the other nodes to the node's own, if the backup is of a cluster.
+fn merge_peer_stores(staging: &Staging, manifest: &Manifest) -> anyhow::Result<()> {
+    let dir = staging.0.join(PEER_STORES);
+    let Some(node) = manifest.cluster_node.as_ref().filter(|_| dir.exists()) else {
+        return Ok(());
+    };
+    let data = staging.0.join(DATA);
+    if data.join(JOBS).exists() {
+        fs::rename(data.join(JOBS), dir.join(node.as_str()))?;
+    }
+    let stores = fs::read_dir(&dir)?.map(|entry| Ok(entry?.path()));
+    merge_stores(&data, node, &stores.collect::<io::Result<Vec<_>>>()?)?;
+    Ok(fs::set_permissions(
+        data.join(JOBS),
+        Permissions::from_mode(files::PRIVATE),
+    )?)
 }
 
 fn check_unused(place: Option<&Place>, data: &Path) -> anyhow::Result<()> {
@@ -203,9 +240,18 @@ fn restore_named_files(
     Ok(())
 }
 
-fn report(data: &Path, backed_up: Duration, start: &str) -> anyhow::Result<()> {
+fn report(
+    data: &Path,
+    backed_up: Duration,
+    start: &str,
+    has_found_peer: bool,
+) -> anyhow::Result<()> {
     let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + backed_up);
     let mut text = format!("The node is restored as it was at {time}.\n");
+    if has_found_peer {
+        text += "Its jobs and schedules are left out, because a peer still runs and has their present state. If the \
+                 cluster has lost them too, move the restored files away, and restore again with --with-jobs.\n";
+    }
     if let Some(count @ 1..) = count_unfinished(data) {
         text += &format!(
             "Unfinished jobs and schedules at that time: {count}. Those that have finished since run \

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::control_socket::{Listener, Request};
 use super::reload::Reloader;
-use crate::cli::archive;
+use crate::cli::archive::{self, Extent};
 use crate::cli::node_files::NodeFiles;
 
 /// Serves the socket until the node stops.
@@ -23,7 +23,8 @@ pub(super) fn start(node: &Node, files: NodeFiles, reloader: Reloader) {
     };
     let answering = node.clone();
     node.spawn(listener.serve(move |request, output| match request {
-        Request::Backup => back_up(&answering, &files, output),
+        Request::Backup => back_up(&answering, &files, Extent::Node, output),
+        Request::BackupOf(extent) => back_up(&answering, &files, extent, output),
         Request::Reload => reloader.reload(),
         Request::InstallPolicy(bytes) => {
             let policy = SignedPolicy::parse(&bytes).context("the file is not a signed policy")?;
@@ -37,8 +38,13 @@ pub(super) fn start(node: &Node, files: NodeFiles, reloader: Reloader) {
     }));
 }
 
-fn back_up(node: &Node, files: &NodeFiles, output: &mut dyn Write) -> anyhow::Result<String> {
-    archive::write(files, Some(node), output)
+fn back_up(
+    node: &Node,
+    files: &NodeFiles,
+    extent: Extent,
+    output: &mut dyn Write,
+) -> anyhow::Result<String> {
+    archive::write(files, Some(node), extent, output)
         .inspect(|_| info!("wrote a backup"))
         .inspect_err(|error| warn!("a backup has failed: {error:#}"))
 }

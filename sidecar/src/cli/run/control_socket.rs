@@ -23,6 +23,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::cli::archive::Extent;
 use crate::cli::node_files::CONTROL;
 
 #[derive(Serialize, Deserialize)]
@@ -30,6 +31,8 @@ use crate::cli::node_files::CONTROL;
 pub(crate) enum Request {
     /// The output is an archive.
     Backup,
+    /// Like `Backup`, with the jobs of other nodes.
+    BackupOf(Extent),
     Reload,
     /// The bytes of a signed policy.
     InstallPolicy(Vec<u8>),

@@ -53,6 +53,24 @@ fn start_restored(file: &str, data: &str) -> Node {
     Node::start(&["--data-dir", data])
 }
 
+fn cursor_of_only_message(node: &Node) -> String {
+    let message: Value = serde_json::from_str(&on(node, &["history", "room", "--json"])).unwrap();
+    message["cursor"].as_str().unwrap().into()
+}
+
+fn has_gap(node: &Node, cursor: &str) -> bool {
+    let read = output(&[
+        "history",
+        "room",
+        "--since",
+        cursor,
+        "--server",
+        &node.client,
+    ]);
+    assert!(read.status.success(), "{}", text(&read.stderr));
+    text(&read.stderr).contains("may be missing")
+}
+
 fn mode(path: impl AsRef<std::path::Path>) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
@@ -209,22 +227,11 @@ fn history_that_is_restored_from_a_stopped_node_reports_a_gap() {
     let node = Node::start(&["--data-dir", &data]);
     on(&node, &["history", "keep", "room"]);
     on(&node, &["pub", "room", "first"]);
-    let first: Value = serde_json::from_str(&on(&node, &["history", "room", "--json"])).unwrap();
+    let cursor = cursor_of_only_message(&node);
     stop(node);
     printed(&["backup", &file, "--data-dir", &data]);
 
-    let reports_gap = |node: Node| {
-        let cursor = first["cursor"].as_str().unwrap();
-        let read = output(&[
-            "history",
-            "room",
-            "--since",
-            cursor,
-            "--server",
-            &node.client,
-        ]);
-        text(&read.stderr).contains("may be missing")
-    };
+    let reports_gap = |node: Node| has_gap(&node, &cursor);
     assert!(!reports_gap(Node::start(&["--data-dir", &data])));
     assert!(reports_gap(start_restored(&file, &path(&root, "restored"))));
 }
@@ -242,7 +249,7 @@ fn restored_member_learns_from_its_peers_which_jobs_have_finished() {
     on(&first, &["job", "wait", &id]);
     stop(second);
 
-    let report = printed(&["restore", &file, "--dir", &machines.dir(3)]);
+    let report = printed(&["restore", &file, "--dir", &machines.dir(3), "--with-jobs"]);
     assert!(report.contains("at that time: 1."), "{report}");
     let restored = Node::of(machines.run(3));
     has_links(&restored, 1);
@@ -252,6 +259,108 @@ fn restored_member_learns_from_its_peers_which_jobs_have_finished() {
 
     printed(&["restore", &file, "--dir", &machines.dir(4), "--no-jobs"]);
     assert!(machines.data(4, "cluster.json").exists() && !machines.data(4, "jobs.redb").exists());
+}
+
+#[test]
+fn restore_into_a_running_cluster_brings_back_no_deleted_job_or_schedule() {
+    let machines = Machines::new();
+    let first = machines.init(&[]);
+    let second = Node::of(machines.join(2, &machines.token(&[])));
+    has_links(&first, 1);
+    on(&first, &["history", "keep", "room"]);
+    on(&first, &["pub", "room", "before"]);
+    let cursor = cursor_of_only_message(&first);
+    let staying = on(&second, &["job", "submit", "work", "x"]);
+    let deleted = [&[][..], &["--name=daily", "--every=1d"]].map(|options| {
+        on(
+            &second,
+            &[&["job", "submit", "deleted", "x"], options].concat(),
+        )
+    });
+    until("the peer is stored", || machines.data(2, "peers").exists());
+    let file = path(&machines.root, "backup");
+    let said = text(&output(&["backup", &file, "--dir", &machines.dir(2)]).stderr);
+    for id in deleted {
+        on(&second, &["job", "delete", &id]);
+    }
+    stop(second);
+
+    printed(&["restore", &file, "--dir", &machines.dir(3)]);
+    let restored = Node::of(machines.run(3));
+    has_links(&restored, 1);
+    let expected = BTreeSet::from([staying]);
+    until("the cluster has only the job that stays", || {
+        jobs(&restored, &[]) == expected
+    });
+    assert!(!has_gap(&restored, &cursor));
+    assert!(said.contains("It lacks the jobs"), "{said}");
+}
+
+#[test]
+fn one_backup_restores_the_jobs_of_a_cluster_that_has_lost_all_machines() {
+    let machines = Machines::new();
+    let first = machines.init(&[]);
+    let [second, third] = [2, 3].map(|n| Node::of(machines.join(n, &machines.token(&[]))));
+    let nodes = [first, second, third];
+    nodes.iter().for_each(|node| has_links(node, 2));
+    let [first, second, third] = &nodes;
+    on(first, &["history", "keep", "room"]);
+    on(first, &["pub", "room", "before"]);
+    let cursor = &cursor_of_only_message(first);
+    let mut ids = BTreeSet::new();
+    for node in &nodes {
+        submit(&node.http, 30, 20_000, |id| ids.insert(id));
+    }
+    let done = on(third, &["job", "submit", "other", "x"]);
+    on(second, &["job", "work", "other", "--count=1"]);
+    on(third, &["job", "wait", &done]);
+    let schedule = on(
+        third,
+        &[
+            "job",
+            "submit",
+            "report",
+            "x",
+            "--name=daily",
+            "--every=1d",
+            "--copies=1",
+        ],
+    );
+    let file = path(&machines.root, "backup");
+    let backup = ["backup", &file, "--cluster", "--dir", &machines.dir(1)];
+    printed(&backup);
+    on(first, &["pub", "room", "after"]);
+
+    let [first, second, third] = nodes;
+    drop(third);
+    has_links(&first, 1);
+    let refusal = complaint(tidings(&backup));
+    assert!(
+        refusal.contains("n3") && refusal.contains("--allow-missing"),
+        "{refusal}"
+    );
+    drop((first, second));
+    (1..=3).for_each(|n| fs::remove_dir_all(machines.dir(n)).unwrap());
+
+    let restore = ["restore", &file, "--dir", &machines.dir(1)];
+    assert!(complaint(tidings(&restore)).contains("--with-jobs"));
+    printed(&[&restore[..], &["--with-jobs"]].concat());
+    let first = Node::of(machines.run(1));
+    let second = Node::of(machines.join(4, &machines.token(&[])));
+    has_links(&second, 1);
+    let mut waiting = ids.clone();
+    waiting.insert(schedule);
+    until("all jobs are back", || {
+        jobs(&second, &["--state=waiting"]) == waiting
+    });
+    let work = tidings(&["job", "work", "work", "--server", &second.client]);
+    let _worker = Running::printing_to(Stdio::null(), work);
+    ids.insert(done);
+    until("all jobs are done", || {
+        jobs(&first, &["--state=done"]) == ids
+    });
+    assert!(has_gap(&first, cursor));
+    until("the new node has the gap", || has_gap(&second, cursor));
 }
 
 #[test]
