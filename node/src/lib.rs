@@ -49,8 +49,8 @@ pub use former_names::*;
 pub use local_cluster::LocalCluster;
 pub use node::Node;
 pub use node::config::Config;
+pub use session::audience::{Audience, BroadcastOptions};
 pub use session::inbox::Inbox;
-pub use session::send_path::{Audience, BroadcastOptions};
 pub use session::{Session, SessionOptions, SubscribeOptions};
 
 /// Runs the program in the README as a test.

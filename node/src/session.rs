@@ -10,6 +10,7 @@ mod subscriptions;
 
 mod admission;
 mod agents;
+pub(crate) mod audience;
 pub(crate) mod claims;
 mod ending;
 pub(crate) mod errors;
@@ -25,7 +26,7 @@ mod permissions;
 pub(crate) mod requests;
 pub(crate) mod resumable;
 mod resuming;
-pub(crate) mod send_path;
+mod send_path;
 mod senders;
 mod streams;
 
@@ -38,6 +39,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use tidings_bounds::RecentCases;
 use tidings_bounds::accounts::{Account, Accounts, Capacity, Charge, Owner, Refusal, Resource};
 use tidings_identity::SignedPolicy;
 use tidings_membership::{
@@ -173,6 +175,8 @@ pub(crate) struct Sessions {
     /// Cancelled when the node begins to leave, or stops.
     pub(crate) leaving: CancellationToken,
     pub(crate) logged_loops: LoggedLoops,
+    /// Paces the warnings about messages that exceed the limit of a peer.
+    pub(crate) logged_peer_limit: RecentCases<(), ()>,
     pub(crate) usage: UsageSwitch,
     pub(crate) member_ids: Mutex<MemberIds>,
     pub(crate) streams: Arc<LocalStreams>,

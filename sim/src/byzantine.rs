@@ -200,6 +200,6 @@ impl Receive for IgnoreFrames {
 /// The lifetime of its certificate, longer than any run.
 const CERTIFIED: Duration = Duration::from_secs(86_400);
 /// The limit of the product.
-const FRAME_BYTES_MAX: usize = (1 << 20) + (9 << 10);
+const FRAME_BYTES_MAX: usize = (1 << 20) + (13 << 10);
 /// The interval between dials of a peer that gives no link.
 const DIAL_EACH: Duration = Duration::from_millis(300);

@@ -7,6 +7,7 @@ use tidings_bounds::{Count, Time};
 use tidings_identity::Incarnation;
 
 use crate::wire::LANES_MAX;
+use crate::wire::control::CONTROL_BYTES_MAX;
 use crate::wire::frame::LENGTH_BYTES;
 use crate::{Budget, CongestionControl, Proxy};
 
@@ -28,10 +29,9 @@ pub struct Config {
     /// times lanes times peers.
     pub outbound_bytes_max: Count<{ 1 << 10 }, { 1 << 31 }>,
 
-    /// The largest message on the control stream in bytes: 1 KiB to 1 MiB, default 128 KiB. The
-    /// sender drops longer gossip. Receiving a longer message is a violation that closes the link.
-    /// Messages of up to 64 KiB are always read, because the answer to a question may be that long.
-    pub control_bytes_max: Count<{ 1 << 10 }, { 1 << 20 }>,
+    /// The largest gossip message that this node sends, in bytes: 1 KiB to 1 MiB, default 128 KiB. It drops
+    /// longer ones, so choose at least 64 KiB.
+    pub control_bytes_max: Count<{ 1 << 10 }, CONTROL_BYTES_MAX>,
 
     /// A link on which nothing arrives for this long, although the peer owes an answer, is lost: 100
     /// ms to 5 min, default 5 s. A shorter time notices a dead peer earlier, but gives up sooner in a
@@ -148,8 +148,8 @@ pub struct Local {
     /// The incarnation of the node. It must be higher than all earlier ones under the same name.
     /// Peers close their links to a lower incarnation, and accept no lower one afterwards.
     pub incarnation: Incarnation,
-    /// The size of the largest frame, sent or received, in bytes: 1 byte to 256 MiB. The sender
-    /// refuses a larger one. Receiving one is a violation that closes the link.
+    /// The size of the largest frame, sent or received, in bytes: 1 byte to 256 MiB. Peers
+    /// learn it, and refuse to send a larger one. If one arrives nevertheless, it is skipped and counted as lost.
     pub frame_bytes_max: usize,
     /// The budget against which the frames in all lanes count.
     pub budget: Arc<Budget>,

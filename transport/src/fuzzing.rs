@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tidings_identity::{Document, RevocationList, SignedPolicy};
 
 use crate::wire::control::{Control, VERSION};
-use crate::wire::frame::{FrameDecoder, FrameTooLargeError, LaneItem, put_head};
+use crate::wire::frame::{FrameDecoder, FrameTooLargeError, LaneItem, Notice, put_head};
 use crate::wire::inquiry::{self, Inquiry, Sighting};
 use crate::wire::relay::RelayHeader;
 
@@ -29,6 +29,10 @@ pub fn frames(input: &[u8]) {
             LaneItem::Frame(body) => body,
             LaneItem::Notice(notice) => {
                 wire.extend(notice.encode());
+                if let Notice::Oversized(length) = notice {
+                    let skipped = lane.iter().skip(wire.len()).take(*length as usize);
+                    wire.extend(skipped);
+                }
                 continue;
             }
         };

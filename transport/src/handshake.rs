@@ -82,7 +82,7 @@ impl Handshake {
             // Either this node has dialled itself, or another node has its name. The close code
             // from the other end shows which.
             self.send_hello(&mut send, LinkNumber::default()).await?;
-            self.read(&mut receive).await?;
+            Control::read(&mut receive).await?;
             return Err(HandshakeError::Refused(CloseCode::NameTaken));
         }
         let refused = HandshakeError::Refused;
@@ -125,7 +125,7 @@ impl Handshake {
         let number = links.decide(|mesh| mesh.answer(&guard.peer, &hello, guard.id));
         hello.number = number.map_err(refused)?;
         self.send_hello(&mut send, hello.number).await?;
-        match self.read(&mut receive).await? {
+        match Control::read(&mut receive).await? {
             Control::Ready => {
                 self.begin(connection, guard, &hello, validity, (send, receive), None)
             }
@@ -219,26 +219,25 @@ impl Handshake {
     ) -> Result<(), HandshakeError> {
         // Gossip decides which nodes are alive, so it must not wait behind a full lane.
         let _ = stream.set_priority(CONTROL_PRIORITY);
-        let Links { run, config, .. } = &*self.links;
+        let Links {
+            run, config, local, ..
+        } = &*self.links;
         let hello = Control::Hello(Hello {
             version: VERSION,
             incarnation: run.incarnation,
             advertised: run.addr,
             lanes: config.lane_count(),
             number,
+            frame_bytes_max: Some(local.frame_bytes_max),
         });
         Ok(stream.write_chunk(hello.encode()).await?)
     }
 
     async fn read_hello(&self, stream: &mut RecvStream) -> Result<Hello, HandshakeError> {
-        match self.read(stream).await? {
+        match Control::read(stream).await? {
             Control::Hello(hello) => Ok(hello),
             other => Err(ControlError::Unexpected(other.name()).into()),
         }
-    }
-
-    async fn read(&self, stream: &mut RecvStream) -> Result<Control, ControlError> {
-        Control::read(stream, self.links.config.control_bytes_max.get()).await
     }
 
     /// Makes a connection the link, after both sides have agreed on the number in `hello`.
@@ -259,6 +258,9 @@ impl Handshake {
         }
         // This must follow `up`, which resets the version if the peer has restarted.
         link.peer.record_version(hello.version);
+        if let Some(bytes) = hello.frame_bytes_max {
+            self.links.record_frame_limit(&link.peer, bytes);
+        }
         let Links { config, local, .. } = &*self.links;
         connection.set_send_window(quic::send_window(config, local));
         connection.set_receive_window(quic::receive_window(config, local));

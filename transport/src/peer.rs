@@ -40,7 +40,9 @@ use crate::{Carried, Config, Credit, LinkInfo, LinkNumber, LinkUp, Local, Path};
 /// nobody else has this handle. The certificate authority bounds the number of names.
 pub struct Peer {
     name: NodeId,
-    frame_bytes_max: usize,
+    own_frame_bytes_max: usize,
+    /// The limit of the peer's present incarnation, or `usize::MAX` if it is unknown.
+    frame_bytes_max: AtomicUsize,
     pub(crate) send_lanes: Box<[SendLane]>,
     receive_positions: [Mutex<ReceivePosition>; LANES_MAX as usize],
     pub(crate) reports: ReportQueue,
@@ -105,7 +107,8 @@ impl Peer {
         };
         Self {
             name,
-            frame_bytes_max: local.frame_bytes_max,
+            own_frame_bytes_max: local.frame_bytes_max,
+            frame_bytes_max: AtomicUsize::new(usize::MAX),
             send_lanes: (0..config.lanes.get()).map(|_| send_lane()).collect(),
             receive_positions: Default::default(),
             reports: ReportQueue::default(),
@@ -141,6 +144,13 @@ impl Peer {
         self.version.load(SeqCst)
     }
 
+    /// Returns the size of the largest frame that both this node and the peer accept, as far as this node knows.
+    pub fn frame_bytes_max(&self) -> usize {
+        self.frame_bytes_max
+            .load(Relaxed)
+            .min(self.own_frame_bytes_max)
+    }
+
     /// Returns a number that grows when the peer restarts, or its lanes discard accepted frames. While
     /// it stays the same, a frame arrives only after all that were accepted from its publisher before.
     pub fn resets(&self) -> u64 {
@@ -171,14 +181,12 @@ impl Peer {
     pub fn send_all(&self, publisher: u64, frames: Frames<'_>) -> Result<Headroom, SendError> {
         let (count, bytes) = (frames.count(), frames.bytes_max());
         let lane = self.lane(publisher);
-        if bytes > self.frame_bytes_max {
+        let bytes_max = self.frame_bytes_max();
+        if bytes > bytes_max {
             lane.queue.lock().withhold(count);
             lane.filled.notify_one();
             self.count_dropped(&self.counters.dropped_too_large, count);
-            return Err(SendError::TooLarge {
-                bytes,
-                bytes_max: self.frame_bytes_max,
-            });
+            return Err(SendError::TooLarge { bytes, bytes_max });
         }
         let mut queue = lane.queue.lock();
         let was_empty = queue.bytes == 0;
@@ -404,6 +412,10 @@ impl Peer {
         self.version.store(version, SeqCst);
     }
 
+    pub(crate) fn record_frame_limit(&self, bytes: usize) {
+        self.frame_bytes_max.store(bytes, Relaxed);
+    }
+
     pub(crate) fn record_link_down(&self) {
         self.links.fetch_sub(1, Relaxed);
     }
@@ -486,6 +498,7 @@ impl Peer {
     /// Drops the frames for the previous incarnation of the peer. Another one has taken its place.
     pub(crate) fn restart(&self) {
         self.version.store(0, SeqCst);
+        self.record_frame_limit(usize::MAX);
         self.reports.clear();
         self.lost_there_in_run.store(0, Relaxed);
         self.is_absent.store(false, SeqCst);

@@ -2,6 +2,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +28,7 @@ use crate::link::monitor::{monitor_certificates, monitor_paths};
 use crate::link::tasks::Tasks;
 use crate::socket::Socket;
 use crate::wire::control::KIND_BYTES;
+use crate::wire::frame::FRAME_BYTES_MAX;
 use crate::wire::inquiry::Inquiry;
 use crate::{
     AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, LinkOptions,
@@ -251,6 +253,13 @@ impl Transport {
         // A question follows the queued gossip on the same stream.
         let question = Inquiry::Reflect.encode();
         let _ = self.ask(&peer.node, peer.incarnation, question).await;
+    }
+
+    /// Returns the lowest [limit for frames](Peer::frame_bytes_max) that any peer has had so far. A frame within
+    /// it needs no check against each peer.
+    #[inline]
+    pub fn lowest_frame_limit(&self) -> usize {
+        self.links.lowest_frame_limit.load(Relaxed)
     }
 
     /// Asks this incarnation of a peer for a sign of life, if there is a link to it. The message
@@ -534,5 +543,3 @@ const PORT_RETRIES: u32 = 8;
 const ANY_INCARNATION: Incarnation = Incarnation::new(u64::MAX);
 /// The time to tell the peers that their links are closed, even if sending takes too long.
 const CLOSE_RESERVE: Duration = Duration::from_millis(200);
-/// The highest limit that can be set for the size of frames.
-const FRAME_BYTES_MAX: usize = 256 << 20;

@@ -21,7 +21,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use tidings_identity::{Incarnation, NodeId};
-use tidings_membership::Scope;
+use tidings_membership::{Scope, Topic};
 use tidings_transport::Peer;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -186,6 +186,20 @@ impl Broker {
             self.send(matching, |_| true, chosen, &mut outgoing, dispatch);
         }
         self.finish(publisher, batch.len(), dispatch, started);
+    }
+
+    /// Returns the peers that a broadcast on this topic may go to, some of them perhaps twice.
+    pub(crate) fn peers_for(&self, routes: &Routes, topic: &Topic) -> Vec<Arc<PeerHandle>> {
+        let reader = routes.read();
+        let matching = reader.matching(topic);
+        let mut peers: Vec<_> = matching.peers().cloned().collect();
+        for group in matching.groups() {
+            peers.extend(group.peers().cloned());
+        }
+        if self.inbox_locations.may_know(topic) {
+            peers.extend(self.askers_of(routes, &matching, topic).0);
+        }
+        peers
     }
 
     /// Delivers a message to the chosen subscribers of its topic on this node.

@@ -9,9 +9,9 @@ use crate::core::broker::envelope::QUEUES_BYTES_MAX;
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
     /// The largest payload with its headers, in bytes. Default 1 MiB, at least 1 byte, at
-    /// most 64 MiB. Should be the same on all nodes: a node closes the link to a peer that
-    /// sends it a larger one.
-    pub payload_bytes_max: Count<1, { 64 << 20 }>,
+    /// most 64 MiB. A node also refuses a message that would go to a node with a lower limit, so raise it on all
+    /// nodes that need the large messages.
+    pub payload_bytes_max: Count<1, PAYLOAD_BYTES_MAX>,
     /// The longest topic or pattern, in bytes. Default and maximum 4,096.
     pub topic_bytes_max: Count<1, TOPIC_BYTES_MAX>,
     /// The number of subscriptions of one session. Default 100,000.
@@ -72,9 +72,6 @@ pub struct Limits {
 impl Limits {
     /// Returns the size of the largest frame that a message can make.
     pub(crate) fn frame_bytes_max(&self) -> usize {
-        /// The bytes of a frame besides payload and headers: topic and reply topic, queue
-        /// groups, scope, lengths.
-        const ENVELOPE_BYTES_MAX: usize = 2 * TOPIC_BYTES_MAX + QUEUES_BYTES_MAX + 1024;
         self.payload_bytes_max.get() + ENVELOPE_BYTES_MAX
     }
 }
@@ -99,3 +96,8 @@ impl Default for Limits {
         }
     }
 }
+
+/// The highest limit for payloads that a node can have.
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 64 << 20;
+/// The bytes of a frame besides payload and headers: topic and reply topic, queue groups, scope, lengths.
+pub(crate) const ENVELOPE_BYTES_MAX: usize = 2 * TOPIC_BYTES_MAX + QUEUES_BYTES_MAX + 1024;

@@ -25,6 +25,18 @@ pub enum BroadcastError {
         /// The limit.
         max: usize,
     },
+    /// The message would go to another node, whose `payload_bytes_max` is too low for it.
+    #[error(
+        "payload and headers have {bytes} bytes, but node {node} would get them, and its limit (payload_bytes_max) is {max}; raise that setting there, or send the data as a stream"
+    )]
+    TooLargeForNode {
+        /// The node.
+        node: NodeId,
+        /// The size of payload and headers.
+        bytes: usize,
+        /// The node's limit.
+        max: usize,
+    },
     /// The topic is longer than `topic_bytes_max`.
     #[error("the topic has {bytes} bytes, the limit (topic_bytes_max) is {max}")]
     TopicTooLong {
@@ -135,7 +147,9 @@ impl BroadcastError {
             Self::Denied(_) => "denied",
             Self::RateExceeded { .. } => "rate",
             Self::Payload { .. } | Self::Schema { .. } => "schema",
-            Self::PayloadTooLarge { .. } | Self::Keep(KeepError::TooLarge(_)) => "too_large",
+            Self::PayloadTooLarge { .. }
+            | Self::TooLargeForNode { .. }
+            | Self::Keep(KeepError::TooLarge(_)) => "too_large",
             Self::Keep(KeepError::Full) => "full",
             Self::TopicTooLong { .. } | Self::Keep(_) | Self::MinMembers => "invalid",
             Self::UnknownNode { .. } | Self::UnknownMember { .. } => "unknown",

@@ -143,7 +143,7 @@ impl Histories {
                 applied: Applied::default(),
                 clock: DoubtingClock::new("histories"),
             }),
-            arrivals: Arrivals::new(limits.frame_bytes_max()),
+            arrivals: Arrivals::default(),
             backlog: Arc::new(Backlog::new(bytes_max / 8)),
             copies: watch::Sender::new(copies),
             recorded: Notify::new(),

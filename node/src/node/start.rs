@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
+use tidings_bounds::RecentCases;
 use tidings_identity::{ClusterName, Identity, NodeRun};
 use tidings_membership::{Credentials, EventSink, Membership, Pipe};
 use tidings_transport::{Budget, LinkOptions, Local, Net, SystemNet, Transport};
@@ -220,6 +221,7 @@ impl Node {
             has_policy: CancellationToken::new(),
             leaving: token.child_token(),
             logged_loops: LoggedLoops::default(),
+            logged_peer_limit: RecentCases::default(),
             usage: UsageSwitch::off(),
             member_ids: Mutex::default(),
             streams,

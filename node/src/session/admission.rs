@@ -8,9 +8,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_membership::Topic;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::SessionState;
+use super::audience::Audience;
 use super::errors::BroadcastError;
+use crate::core::limits::ENVELOPE_BYTES_MAX;
 use crate::core::message::Message;
 use crate::core::routing::inbox_locations::is_inbox;
 use crate::features::changes::is_change;
@@ -100,6 +103,64 @@ impl SessionState {
             return Err(BroadcastError::Ended);
         }
         Ok(())
+    }
+
+    /// Refuses an admitted message that exceeds the limit of a node that would get it. A message that `is_stored` as
+    /// a kept one or in a history goes to every node.
+    #[inline(always)]
+    pub(super) fn check_peers(
+        &self,
+        message: &Message,
+        to: &Audience,
+        is_stored: bool,
+    ) -> Result<(), BroadcastError> {
+        match self.fits_all_peers(message, &message.payload) {
+            true => Ok(()),
+            false => self.check_each_peer(message, to, is_stored),
+        }
+    }
+
+    /// Whether the message with this payload is certain to be within the limit of every peer.
+    #[inline(always)]
+    pub(super) fn fits_all_peers(&self, message: &Message, payload: &[u8]) -> bool {
+        let frame_bytes = message.headers.as_block().len() + payload.len() + ENVELOPE_BYTES_MAX;
+        let transport = self.node.transport.as_ref();
+        transport.is_none_or(|transport| frame_bytes <= transport.lowest_frame_limit())
+    }
+
+    #[cold]
+    fn check_each_peer(
+        &self,
+        message: &Message,
+        to: &Audience,
+        is_stored: bool,
+    ) -> Result<(), BroadcastError> {
+        let (broker, topic) = (&self.node.broker, &message.topic);
+        let peers: Vec<_> = match to {
+            Audience::Everyone if is_stored => broker.remotes.pin().values().cloned().collect(),
+            Audience::Everyone => broker.peers_for(&self.routes, topic),
+            Audience::ThisNode => Vec::new(),
+            Audience::Node(node) => Vec::from_iter(broker.remote(node)),
+            Audience::Member(member) => {
+                let view = self.node.membership.view();
+                let shown = view.member(&self.routes.scope, topic, *member);
+                Vec::from_iter(shown.and_then(|shown| broker.remote(&shown.node)))
+            }
+        };
+        let bytes = message.headers.as_block().len() + message.payload.len();
+        let mut limits = peers.iter().map(|remote| {
+            let frame_bytes = remote.peer.frame_bytes_max();
+            (&remote.node, frame_bytes.saturating_sub(ENVELOPE_BYTES_MAX))
+        });
+        let Some((node, max)) = limits.find(|(_, max)| bytes > *max) else {
+            return Ok(());
+        };
+        let node = node.clone();
+        let error = BroadcastError::TooLargeForNode { node, bytes, max };
+        if self.node.logged_peer_limit.record((), ()).is_some() {
+            warn!(%topic, %error, "refused a message, because the limits of the nodes differ");
+        }
+        Err(error)
     }
 
     #[inline]

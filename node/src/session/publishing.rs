@@ -5,8 +5,8 @@ use std::iter;
 use tidings_membership::Topic;
 
 use super::Session;
+use super::audience::BroadcastOptions;
 use super::errors::BroadcastError;
-use super::send_path::BroadcastOptions;
 use crate::core::broker::receipt::Receipt;
 use crate::core::message::Message;
 use crate::features::assured::Assured;

@@ -11,6 +11,7 @@ use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Pattern};
 
 use super::SessionState;
+use super::audience::{Audience, BroadcastOptions};
 use super::errors::BroadcastError;
 use crate::core::broker::Reach;
 use crate::core::broker::batch_limit::BatchLimit;
@@ -32,31 +33,6 @@ use crate::features::history::recording::Recording;
 use crate::features::jobs::{error::JobError, options::SubmitOptions, submitting::Submitted};
 use crate::features::kept::request::Keep;
 use crate::features::spans::OpenSpan;
-
-/// How a session publishes a message.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct BroadcastOptions {
-    /// The recipients of the message. Default [everyone](Audience::Everyone).
-    pub to: Audience,
-    /// Whether the session's own subscriptions receive nothing. Default false. A
-    /// [member](Audience::Member) that is named receives the message in any case.
-    pub skip_own: bool,
-}
-
-/// The recipients of a message, among the members of its topic.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Audience {
-    /// Every member on every node.
-    #[default]
-    Everyone,
-    /// The members on the publisher's node. The message never leaves it.
-    ThisNode,
-    /// The members on this node.
-    Node(NodeId),
-    /// This member only, on whatever node it is. The message keeps its order among all that the
-    /// session publishes. If the membership ends while the message is under way, nobody receives it.
-    Member(MemberId),
-}
 
 /// The result of annotating a message.
 struct Annotations<'a> {
@@ -80,6 +56,9 @@ impl SessionState {
 
         // 1. Admit: permissions, limits, schemas and rates.
         let admission = self.admit(&mut first, is_for_all)?;
+        let is_recorded =
+            is_for_all && admission.keep != Some(Keep::Clear) && self.has_history(&first);
+        self.check_peers(&first, &options.to, is_recorded || admission.keep.is_some())?;
 
         // 2. Annotate: the span, and the number of an MCP change.
         let annotations = self.annotate(&mut first, is_for_all);
@@ -90,8 +69,6 @@ impl SessionState {
         let more = more.take_while(|_| may_batch);
         let mut dispatch = Dispatch::default();
         let mut copies = 0;
-        let is_recorded =
-            is_for_all && admission.keep != Some(Keep::Clear) && self.has_history(&first);
         match (&options.to, admission.keep) {
             (_, keep) if is_recorded => dispatch = self.record(first, publisher, keep)?,
             (_, Some(keep)) => dispatch = self.keep(first, publisher, keep)?,
@@ -134,6 +111,8 @@ impl SessionState {
             max: own_max.min(RECORDS_MAX),
         })?;
         self.admit(&mut message, false)?;
+        let is_recorded = self.has_history(&message);
+        self.check_peers(&message, &Audience::Everyone, is_recorded)?;
         let view = self.node.membership.view();
         let mut members = view.members(&self.routes.scope, &Pattern::from(&message.topic));
         if skips_itself {
@@ -148,9 +127,8 @@ impl SessionState {
             ..self.publisher(&message, skips_itself)
         };
         let awaits_acks = options.wait_for == WaitFor::Acknowledged;
-        let recording = self
-            .has_history(&message)
-            .then(|| self.begin_recording(&mut message, publisher, awaits_acks));
+        let recording =
+            is_recorded.then(|| self.begin_recording(&mut message, publisher, awaits_acks));
         let assured = &self.node.features.assured;
         let message = Arc::new(message);
         let (accepted, mut dispatch) = assured.publish(
@@ -258,7 +236,9 @@ impl SessionState {
         // After the lookup, so that every subscriber in the routes has had time to ask for senders.
         self.stamp_if_asked(&mut first);
         let first = Arc::new(first);
-        let more = more.take_while(|payload| self.check(&first, payload).is_ok());
+        let more = more.take_while(|payload| {
+            self.fits_all_peers(&first, payload) && self.check(&first, payload).is_ok()
+        });
         let mut more = more.peekable();
         let more = match more.peek() {
             Some(_) => BatchLimit::of_publisher(&matching, publisher, &first).take(&first, more),

@@ -19,6 +19,7 @@ mod gateways;
 mod history;
 mod jobs;
 mod kept;
+mod limits;
 mod long_streams;
 mod many;
 mod membership_share;

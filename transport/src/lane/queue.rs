@@ -82,7 +82,7 @@ pub enum SendError {
     /// The outbound buffer of the lane is full, or the publisher has used up its share of it.
     #[error("the publisher's share of the outbound buffer to the peer is full")]
     Full,
-    /// The frame exceeds `frame_bytes_max`.
+    /// The frame exceeds `frame_bytes_max` of this node or of the peer.
     #[error("frame of {bytes} bytes, the limit is {bytes_max}")]
     TooLarge {
         /// The size of the frame.

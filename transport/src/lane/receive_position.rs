@@ -127,6 +127,12 @@ impl ReceivePosition {
         usize::try_from(stale).map_or(count, |stale| stale.min(count))
     }
 
+    /// Counts the next frame as lost.
+    pub(crate) fn skip(&mut self) {
+        self.next = self.next.saturating_add(1);
+        self.lost = self.lost.saturating_add(1);
+    }
+
     /// Counts the next frames as received.
     pub(crate) fn advance(&mut self, frames: u64) {
         // A peer may begin with any number, so this must not overflow.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ use crate::{CloseCode, Config, Gossiped, LinkOptions, LinkPath, Local, Peer};
 /// One lock covers each decision together with its effects, so the effects happen in the order of
 /// the inputs. Nothing under the lock waits.
 pub(crate) struct Links {
+    /// The lowest limit for frames that any peer has had so far.
+    pub(crate) lowest_frame_limit: AtomicUsize,
     pub(crate) run: NodeRun,
     pub(crate) started_at: Instant,
     pub(crate) config: Config,
@@ -147,6 +150,7 @@ impl Links {
             busy: BusyPeers::default(),
             failures: DialFailures::default(),
             outdated_by: watch::Sender::new(None),
+            lowest_frame_limit: AtomicUsize::new(usize::MAX),
             state: Mutex::new(state),
         }
     }
@@ -304,6 +308,12 @@ impl Links {
         {
             self.outdated_by.send_replace(Some(later.into()));
         }
+    }
+
+    /// Records the size of the largest frame that a peer accepts.
+    pub(crate) fn record_frame_limit(&self, peer: &Peer, bytes: usize) {
+        peer.record_frame_limit(bytes);
+        self.lowest_frame_limit.fetch_min(bytes, Relaxed);
     }
 
     /// Closes a link on which the peer broke the protocol, and suspends the peer. Links to other

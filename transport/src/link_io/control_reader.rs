@@ -18,9 +18,7 @@ use crate::Violation;
 use crate::lane::unconfirmed::ConfirmError;
 use crate::link::namesake;
 use crate::link_io::{LinkReader, inquiries};
-use crate::wire::control::{
-    ANSWER_BYTES_MAX, Control, ControlError, KIND_BYTES, QUESTION_OVERHEAD_BYTES,
-};
+use crate::wire::control::{Control, ControlError};
 use crate::wire::inquiry::Inquiry;
 
 /// Why a message on the control stream breaks the protocol.
@@ -43,14 +41,8 @@ enum MessageError {
 impl LinkReader {
     /// Reads the control stream until the link ends or the peer ends the stream.
     pub(crate) async fn read_control(self, mut stream: RecvStream) {
-        let bytes_max = self
-            .links
-            .config
-            .control_bytes_max
-            .get()
-            .max(READ_LIMIT_MIN);
         while !self.link.is_violated.load(Relaxed) {
-            let handled = match Control::read(&mut stream, bytes_max).await {
+            let handled = match Control::read(&mut stream).await {
                 Ok(message) => self.handle(message).await,
                 // The connection is lost, or the peer is leaving.
                 Err(ControlError::Read(_)) => return,
@@ -158,9 +150,3 @@ impl LinkReader {
         }
     }
 }
-
-/// A peer may send answers and documents whatever this node's settings are, so the reader always
-/// accepts the longest of them, which is an answer.
-const READ_LIMIT_MIN: usize = ANSWER_BYTES_MAX + QUESTION_OVERHEAD_BYTES;
-const _: () = assert!(RevocationList::BYTES_MAX + KIND_BYTES <= READ_LIMIT_MIN);
-const _: () = assert!(SignedPolicy::BYTES_MAX + KIND_BYTES <= READ_LIMIT_MIN);

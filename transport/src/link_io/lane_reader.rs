@@ -47,6 +47,8 @@ struct Cursor {
     backlog_end: u64,
     /// The number of the peer's change that the next frames wait for.
     change: u64,
+    /// Whether an oversized frame has been logged.
+    has_warned: bool,
 }
 
 impl Cursor {
@@ -113,6 +115,7 @@ impl LinkReader {
             next: header.first,
             backlog_end: 0,
             change: 0,
+            has_warned: false,
         };
         let mut decoder = FrameDecoder::new(self.links.local.frame_bytes_max);
         let mut chunks = vec![Bytes::new(); CHUNKS_MIN];
@@ -136,6 +139,7 @@ impl LinkReader {
                         cursor.change = cursor.change.saturating_add(count.into());
                         self.await_change(&cursor).await?;
                     }
+                    Some(Notice::Oversized(bytes)) => self.skip(&mut cursor, bytes)?,
                     None => break,
                 }
             }
@@ -223,6 +227,31 @@ impl LinkReader {
             .fetch_add(bytes as u64, Relaxed);
         received?;
         Ok(taken)
+    }
+
+    /// Counts an oversized frame as lost. Its sender did not know this node's limit when it queued the frame.
+    fn skip(&self, cursor: &mut Cursor, bytes: u32) -> Result<(), LaneError> {
+        let peer = &self.link.peer;
+        let mut position = self.position(cursor.lane)?;
+        let is_repeat = position.stale(cursor.next, 1) > 0;
+        cursor.next = cursor.next.saturating_add(1);
+        if is_repeat {
+            return Ok(());
+        }
+        position.skip();
+        drop(position);
+        peer.count_missing(MissingFrames {
+            lost: 1,
+            ..MissingFrames::default()
+        });
+        peer.report_lost();
+        if !std::mem::replace(&mut cursor.has_warned, true) {
+            warn!(
+                peer = %peer.name(), bytes,
+                "dropped a peer's message that exceeds `limits.payload_bytes_max` of this node"
+            );
+        }
+        Ok(())
     }
 
     fn count_withheld(&self, lane: u8, frames: u32) -> Result<(), LaneError> {

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use quinn::{RecvStream, SendStream};
+use quinn::{ConnectionError, RecvStream, SendStream};
 use tracing::{info, warn};
 
 use crate::link::Link;
@@ -26,7 +26,7 @@ pub(crate) fn start_link_tasks(
     tasks.spawn(reader.clone().follow_changes());
     tasks.spawn(reader.clone().accept_followers());
     tasks.spawn(accept_lanes(reader));
-    tasks.spawn(supervise(link, guard, links.options.udp));
+    tasks.spawn(supervise(link, guard, links.clone()));
 }
 
 fn spawn_writer(tasks: &Tasks, link: &Arc<Link>, task: impl Future<Output = ()> + Send + 'static) {
@@ -56,10 +56,10 @@ async fn accept_lanes(reader: LinkReader) {
 }
 
 /// Holds the guard for as long as its connection lasts.
-async fn supervise(link: Arc<Link>, guard: ConnectionGuard, wants_udp: bool) {
+async fn supervise(link: Arc<Link>, guard: ConnectionGuard, links: Arc<Links>) {
     let (peer, incarnation, addr) = (&link.run.node, link.run.incarnation, link.run.addr);
     info!(%peer, %incarnation, %addr, path = %link.path, "link up");
-    if wants_udp && link.path == LinkPath::Tcp && link.connection.side().is_client() {
+    if links.options.udp && link.path == LinkPath::Tcp && link.connection.side().is_client() {
         warn!(
             %peer, addr = %link.remote,
             "UDP gets no answer, so the link runs over TCP, which is slower; `tidings doctor` tells more"
@@ -68,8 +68,23 @@ async fn supervise(link: Arc<Link>, guard: ConnectionGuard, wants_udp: bool) {
     let reason = link.connection.closed().await;
     info!(%peer, %incarnation, %addr, %reason, "link down");
     if CloseCode::from_error(&reason) == Some(CloseCode::Violation) {
-        // A frame may exceed the peer's limit. Sent again, it would close every further link.
+        if let Some(bytes) = frame_limit_in(&reason) {
+            links.record_frame_limit(&link.peer, bytes);
+        }
+        // If the peer has refused a frame, sending it again would close every further link.
         link.peer.give_up_unconfirmed();
     }
     drop(guard);
+}
+
+/// A node of release 0.6 names its limit for frames only when it closes a link because a frame has exceeded it.
+fn frame_limit_in(reason: &ConnectionError) -> Option<usize> {
+    let ConnectionError::ApplicationClosed(close) = reason else {
+        return None;
+    };
+    let text = str::from_utf8(&close.reason)
+        .ok()?
+        .strip_prefix("frame of ")?;
+    let (_, rest) = text.split_once(" bytes, the limit is ")?;
+    rest.split_once(';')?.0.parse().ok()
 }

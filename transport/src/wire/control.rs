@@ -72,6 +72,9 @@ pub(crate) struct Hello {
     pub(crate) lanes: u8,
     /// The number of the link. `mesh/pair.rs` explains how the two nodes agree on it.
     pub(crate) number: LinkNumber,
+    /// The largest frame that the node accepts. It follows the other fields from [`LIMIT_VERSION`] on.
+    #[serde(skip)]
+    pub(crate) frame_bytes_max: Option<usize>,
 }
 
 /// An error while reading the control stream, which cannot be read any further.
@@ -79,8 +82,8 @@ pub(crate) struct Hello {
 pub(crate) enum ControlError {
     #[error("the control stream ended")]
     Read(#[from] ReadExactError),
-    #[error("control message of {bytes} bytes, allowed are 1 to {bytes_max}")]
-    Length { bytes: u32, bytes_max: usize },
+    #[error("control message of {0} bytes, allowed are 1 to {CONTROL_BYTES_MAX}")]
+    Length(u32),
     #[error("control message of unknown kind {0}")]
     Kind(u8),
     /// Both nodes log this text, so it does not say "this node".
@@ -114,7 +117,11 @@ pub(crate) enum ControlError {
 impl Control {
     pub(crate) fn encode(&self) -> Bytes {
         match self {
-            Self::Hello(hello) => encode(HELLO, &hello.version.to_be_bytes(), &to_postcard(hello)),
+            Self::Hello(hello) => {
+                let mut fields = to_postcard(hello);
+                fields.extend(hello.frame_bytes_max.iter().flat_map(to_postcard));
+                encode(HELLO, &hello.version.to_be_bytes(), &fields)
+            }
             Self::Ready => encode(READY, &[], &[]),
             Self::Gossip(message) => encode(GOSSIP, &[], message),
             Self::Credit(credit) => encode(CREDIT, &[], &to_postcard(credit)),
@@ -129,16 +136,13 @@ impl Control {
     }
 
     /// Reads the next message. Not cancel-safe: a partly read message is lost.
-    pub(crate) async fn read(
-        stream: &mut RecvStream,
-        bytes_max: usize,
-    ) -> Result<Self, ControlError> {
+    pub(crate) async fn read(stream: &mut RecvStream) -> Result<Self, ControlError> {
         let mut length = [0; LENGTH_BYTES];
         stream.read_exact(&mut length).await?;
         let bytes = u32::from_be_bytes(length);
         let length = usize::try_from(bytes).unwrap_or(usize::MAX);
-        if length == 0 || length > bytes_max {
-            return Err(ControlError::Length { bytes, bytes_max });
+        if length == 0 || length > CONTROL_BYTES_MAX {
+            return Err(ControlError::Length(bytes));
         }
         let mut body = BytesMut::zeroed(length);
         stream.read_exact(&mut body).await?;
@@ -200,7 +204,20 @@ impl Hello {
             return Err(ControlError::TooOld(version));
         }
         let is_newer = version > VERSION;
-        let (hello, rest) = match postcard::take_from_bytes::<Self>(&body) {
+        let fields = match version {
+            ..LIMIT_VERSION => postcard::take_from_bytes::<Self>(&body),
+            _ => postcard::take_from_bytes::<(Self, usize)>(&body).map(|((hello, limit), rest)| {
+                let frame_bytes_max = Some(limit);
+                (
+                    Self {
+                        frame_bytes_max,
+                        ..hello
+                    },
+                    rest,
+                )
+            }),
+        };
+        let (hello, rest) = match fields {
             Ok(decoded) => decoded,
             Err(_) if is_newer => return Err(ControlError::TooNew(version)),
             Err(_) => return Err(ControlError::Hello("cannot be decoded")),
@@ -241,13 +258,15 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-pub(crate) const VERSION: u16 = 13;
+pub(crate) const VERSION: u16 = 14;
+/// The first protocol version in which Hello has the node's limit for frames.
+const LIMIT_VERSION: u16 = 14;
 /// The oldest protocol version that this node still speaks: that of release 0.5.
 const OLDEST: u16 = 12;
+/// The size of the longest message, whatever the settings of the two nodes are.
+pub(crate) const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.
 pub(crate) const KIND_BYTES: usize = 1;
-/// The bytes that encoding adds to a question or an answer, without the length.
-pub(crate) const QUESTION_OVERHEAD_BYTES: usize = 9;
 /// The number of unanswered questions that each end of a link may have.
 pub(crate) const OPEN_MAX: usize = 32;
 /// The size of the longest question.
@@ -282,7 +301,16 @@ mod tests {
             advertised: ([10, 0, 0, 1], 7400).into(),
             lanes: 4,
             number: LinkNumber::default(),
+            frame_bytes_max: Some(1 << 20),
         }
+    }
+
+    fn hello_in(version: u16) -> Control {
+        Control::Hello(Hello {
+            version,
+            frame_bytes_max: hello().frame_bytes_max.filter(|_| version >= LIMIT_VERSION),
+            ..hello()
+        })
     }
 
     fn decode(encoded: &Bytes) -> Result<Control, ControlError> {
@@ -327,8 +355,7 @@ mod tests {
 
     /// Decodes this node's Hello with another version in it and `more` behind it.
     fn hello_of(version: u16, more: &[u8]) -> Result<Control, ControlError> {
-        let mut encoded = Control::Hello(hello()).encode().to_vec();
-        encoded[LENGTH_BYTES + 1..][..2].copy_from_slice(&version.to_be_bytes());
+        let mut encoded = hello_in(version).encode().to_vec();
         encoded.extend_from_slice(more);
         decode(&encoded.into())
     }
@@ -350,10 +377,7 @@ mod tests {
     #[test]
     fn peers_speak_a_protocol_version_that_both_know() {
         for version in OLDEST..=VERSION {
-            assert_eq!(
-                hello_of(version, &[]).unwrap(),
-                Control::Hello(Hello { version, ..hello() })
-            );
+            assert_eq!(hello_of(version, &[]).unwrap(), hello_in(version));
             assert_matches!(
                 hello_of(version, &[1]),
                 Err(ControlError::Hello("trailing bytes"))
@@ -361,13 +385,7 @@ mod tests {
         }
         // A newer node speaks this version, or refuses the link itself.
         let newer = hello_of(VERSION + 1, &[1, 2, 3]);
-        assert_eq!(
-            newer.unwrap(),
-            Control::Hello(Hello {
-                version: VERSION + 1,
-                ..hello()
-            })
-        );
+        assert_eq!(newer.unwrap(), hello_in(VERSION + 1));
         let refusal = hello_of(OLDEST - 1, &[]).unwrap_err().to_string();
         for version in [OLDEST - 1, VERSION] {
             assert!(refusal.contains(&version.to_string()), "{refusal}");

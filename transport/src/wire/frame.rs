@@ -54,6 +54,8 @@ pub(crate) enum Notice {
     /// The following frames wait for this many more of the sender's changes, at most [`CHANGES_MAX`].
     /// The notices of a lane add up from 0 on each link.
     Changes(u32),
+    /// The next frame has this length, which exceeds the receiver's limit. The decoder skips it.
+    Oversized(u32),
 }
 
 /// The frames that the sender of a lane dropped instead of sending them.
@@ -76,15 +78,10 @@ pub(crate) struct LaneHeader {
     pub(crate) withheld: Withheld,
 }
 
-/// A length above the limit. The decoder cannot be used afterwards.
+/// A length that no node's settings allow. The decoder cannot be used afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "frame of {bytes} bytes, the limit is {bytes_max}; give all nodes the same `limits.payload_bytes_max`"
-)]
-pub(crate) struct FrameTooLargeError {
-    bytes: usize,
-    bytes_max: usize,
-}
+#[error("frame of {0} bytes, the protocol allows {FRAME_BYTES_MAX}")]
+pub(crate) struct FrameTooLargeError(usize);
 
 /// The part of a frame that earlier chunks contained.
 #[derive(Debug)]
@@ -97,6 +94,8 @@ enum Partial {
         bytes: BytesMut,
         missing: usize,
     },
+    /// This many bytes of an oversized frame are still to come.
+    Skipped(usize),
 }
 
 impl Frame {
@@ -206,7 +205,15 @@ impl FrameDecoder {
                         self.partial = Partial::START;
                         return Ok(Some(LaneItem::Notice(notice)));
                     }
-                    let length = checked(length, self.frame_bytes_max)?;
+                    let oversized = Notice::Oversized(length);
+                    let length = length as usize;
+                    if length > self.frame_bytes_max {
+                        if length > FRAME_BYTES_MAX {
+                            return Err(FrameTooLargeError(length));
+                        }
+                        self.partial = Partial::Skipped(length);
+                        return Ok(Some(LaneItem::Notice(oversized)));
+                    }
                     if length <= self.chunk.len() {
                         self.partial = Partial::START;
                         return Ok(Some(LaneItem::Frame(self.chunk.split_to(length))));
@@ -215,6 +222,15 @@ impl FrameDecoder {
                         bytes: BytesMut::with_capacity(length),
                         missing: length,
                     };
+                }
+                Partial::Skipped(missing) => {
+                    let taken = self.chunk.len().min(*missing);
+                    self.chunk.advance(taken);
+                    *missing -= taken;
+                    if *missing > 0 {
+                        return Ok(None);
+                    }
+                    self.partial = Partial::START;
                 }
                 Partial::Body { bytes, missing } => {
                     let taken = self.chunk.len().min(*missing);
@@ -239,6 +255,7 @@ impl Notice {
             Self::Withheld(frames) => (WITHHELD | frames).to_be_bytes(),
             Self::Backlog(frames) => (BACKLOG | frames).to_be_bytes(),
             Self::Changes(changes) => (CHANGES | changes).to_be_bytes(),
+            Self::Oversized(length) => length.to_be_bytes(),
         }
     }
 
@@ -286,15 +303,8 @@ impl LaneHeader {
     }
 }
 
-fn checked(length: u32, bytes_max: usize) -> Result<usize, FrameTooLargeError> {
-    // A length that does not fit into memory is too large like any other.
-    let bytes = usize::try_from(length).unwrap_or(usize::MAX);
-    if bytes > bytes_max {
-        return Err(FrameTooLargeError { bytes, bytes_max });
-    }
-    Ok(bytes)
-}
-
+/// The largest frame that a node can be set to accept.
+pub(crate) const FRAME_BYTES_MAX: usize = 256 << 20;
 /// The largest numbers that one notice can report.
 pub(crate) const WITHHELD_MAX: u32 = WITHHELD - 1;
 pub(crate) const BACKLOG_MAX: u32 = BACKLOG - 1;
@@ -375,16 +385,16 @@ mod tests {
     }
 
     #[test]
-    fn a_length_above_the_limit_is_refused_before_its_body_arrives() {
+    fn frame_above_the_limit_is_skipped_unless_no_node_may_send_it() {
         let mut decoder = FrameDecoder::new(16);
-        decoder.feed(Bytes::from_static(&[0, 0, 0, 17]));
+        decoder.feed(wire(&[vec![1; 17], vec![7; 3]]).into());
         assert_eq!(
             decoder.next(),
-            Err(FrameTooLargeError {
-                bytes: 17,
-                bytes_max: 16
-            })
+            Ok(Some(LaneItem::Notice(Notice::Oversized(17))))
         );
+        assert_eq!(decoder.next(), Ok(Some(LaneItem::Frame(vec![7; 3].into()))));
+        decoder.feed(Bytes::from_static(&[16, 0, 0, 1]));
+        assert_eq!(decoder.next(), Err(FrameTooLargeError(FRAME_BYTES_MAX + 1)));
     }
 
     #[test]

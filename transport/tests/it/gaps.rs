@@ -141,7 +141,7 @@ async fn frames_of_a_broken_link_are_sent_again() {
 }
 
 #[tokio::test]
-async fn frame_beyond_the_limit_of_the_peer_is_not_sent_again() {
+async fn frame_that_was_queued_before_the_peer_told_its_limit_is_lost_alone() {
     let cluster = Cluster::new("c");
     let strict = Local {
         frame_bytes_max: 1_000,
@@ -149,11 +149,19 @@ async fn frame_beyond_the_limit_of_the_peer_is_not_sent_again() {
     };
     let (a, b) = (cluster.start("a"), cluster.start_at("b", strict));
     a.keep(&b);
-    a.send(&b, 0, numbered(0, 2_000));
-    let lost = || b.transport.stats().dropped_link_lost;
-    eventually("the frame is counted as lost", || lost() == 1).await;
-    a.send(&b, 0, numbered(1, 8));
-    eventually("the next one arrives", || b.frames_from(&a).len() == 1).await;
+    for (number, bytes) in [(0, 8), (1, 200_000), (2, 8)] {
+        a.send(&b, 0, numbered(number, bytes));
+    }
+    let stats = || b.transport.stats();
+    eventually("the others arrive", || {
+        b.frames_from(&a).len() == 2 || stats().violations > 0
+    })
+    .await;
+    assert_eq!((stats().violations, stats().dropped_link_lost), (0, 1));
+    assert!(b.frames_from(&a).iter().map(number).eq([0, 2]));
+    ReportedGaps::default()
+        .follow(&a, |reported| reported.outbound.0 == 1)
+        .await;
 }
 
 #[tokio::test]

@@ -131,22 +131,22 @@ async fn last_credit_of_a_publisher_reaches_its_node() {
 }
 
 #[tokio::test]
-async fn a_frame_above_the_receivers_limit_closes_that_link_only() {
+async fn sender_refuses_a_frame_above_the_receivers_limit() {
     let cluster = Cluster::new("c");
-    let (a, b, c) = (
-        cluster.start_at("a", small()),
-        cluster.start("b"),
-        cluster.start("c"),
-    );
-    a.keep(&c);
+    let (a, b) = (cluster.start_at("a", small()), cluster.start("b"));
     b.keep(&a);
     linked(&a, &b).await;
-    linked(&a, &c).await;
-    b.send(&a, 0, numbered(0, 1001));
-    eventually("the link is closed", || !a.linked(&b) && !b.linked(&a)).await;
-    assert_eq!(a.transport.stats().violations, 1);
-    assert!(a.linked(&c));
-    assert!(a.frames_from(&b).is_empty());
+    let peer = b.transport.peer(&name("a"));
+    let refusal = SendError::TooLarge {
+        bytes: 1001,
+        bytes_max: 1000,
+    };
+    assert_eq!(
+        peer.send(0, &Frame::new(&[], numbered(0, 1001))),
+        Err(refusal)
+    );
+    b.send(&a, 0, numbered(1, 1000));
+    eventually("the next one arrives", || a.frames_from(&b).len() == 1).await;
 }
 
 /// Returns the settings of a node that accepts only small frames.

@@ -57,9 +57,6 @@ impl Broker {
 
     /// Sends an answer to the nodes that requests have named for its topic, unless they get it
     /// anyway for their subscribers.
-    ///
-    /// An answer to an inbox that is not on this node goes to all peers if no node is known for it,
-    /// or if its node is draining, because the clients of that node move to unknown nodes.
     pub(super) fn send_answer(
         &self,
         routes: &Routes,
@@ -69,6 +66,27 @@ impl Broker {
         dispatch: &mut Dispatch,
     ) {
         let topic = &outgoing.batch.first.topic;
+        let (routed, not_in_view) = self.askers_of(routes, matching, topic);
+        for remote in routed {
+            if !chosen.has(&remote) && matching.peers().all(|peer| peer.node != remote.node) {
+                outgoing.send(&remote, dispatch);
+            }
+        }
+        for peer in not_in_view {
+            outgoing.send_back(&peer, dispatch);
+        }
+    }
+
+    /// Returns the peers that may wait for an answer on a topic: those in the view, and the others.
+    ///
+    /// An answer to an inbox that is not on this node goes to all peers if no node is known for it,
+    /// or if its node is draining, because the clients of that node move to unknown nodes.
+    pub(super) fn askers_of(
+        &self,
+        routes: &Routes,
+        matching: &Matching<'_>,
+        topic: &Topic,
+    ) -> (Vec<Arc<PeerHandle>>, Vec<Arc<Peer>>) {
         let nodes = self.inbox_locations.find(&routes.scope, topic);
         let mut routed = Vec::new();
         let mut not_in_view = Vec::new();
@@ -84,14 +102,7 @@ impl Broker {
         if are_many(&nodes) || (may_be_anywhere && !matching.has_inbox()) {
             routed = self.remotes.pin().values().cloned().collect();
         }
-        for remote in routed {
-            if !chosen.has(&remote) && matching.peers().all(|peer| peer.node != remote.node) {
-                outgoing.send(&remote, dispatch);
-            }
-        }
-        for peer in not_in_view {
-            outgoing.send_back(&peer, dispatch);
-        }
+        (routed, not_in_view)
     }
 
     /// Returns a peer that has sent a request, unless membership has declared it gone since.

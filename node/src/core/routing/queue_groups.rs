@@ -115,6 +115,12 @@ impl<'a> GroupMatch<'a> {
         }
         None
     }
+
+    /// Returns the peers that have members, some of them perhaps twice.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = &'a Arc<PeerHandle>> {
+        let peers = self.parts.iter().flat_map(|part| &part.members.remote);
+        peers.map(|(peer, _)| peer)
+    }
 }
 
 impl ChosenPeers {

@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use super::cursor::Positions;
 use super::page::{BYTES_MAX, Page};
 use super::record::Origin;
+use crate::core::limits::{ENVELOPE_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::core::questions::{decode, encode};
 use crate::core::stats::Counters;
 use crate::features::frame_marks::HISTORY;
@@ -50,9 +51,8 @@ pub(super) struct Reply {
 
 /// The messages received from peers. At most one of each kind is kept for each peer, and a later one replaces an
 /// earlier one.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Arrivals {
-    bytes_max: usize,
     peers: Mutex<BTreeMap<NodeId, Arrived>>,
     pub(super) added: Notify,
 }
@@ -146,22 +146,13 @@ impl Departing {
 }
 
 impl Arrivals {
-    pub(super) fn new(frame_bytes_max: usize) -> Self {
-        Self {
-            // The seals of small records can be several times as large as the records.
-            bytes_max: frame_bytes_max + 8 * BYTES_MAX,
-            peers: Mutex::default(),
-            added: Notify::new(),
-        }
-    }
-
     pub(super) fn receive(
         &self,
         from: &Arc<Peer>,
         incarnation: Incarnation,
         frame: &[u8],
     ) -> Result<(), Violation> {
-        let parsed = parse_frame(frame).filter(|(_, length, _)| *length <= self.bytes_max);
+        let parsed = parse_frame(frame).filter(|(_, length, _)| *length <= MESSAGE_BYTES_MAX);
         let (offset, length, part) =
             parsed.ok_or_else(|| Violation::new("malformed frame of the history"))?;
         let mut peers = self.peers.lock();
@@ -225,5 +216,7 @@ pub(super) fn parse_frame(frame: &[u8]) -> Option<(usize, usize, &[u8])> {
 const PUBLISHER: u64 = 1 << 62;
 /// Smaller than the allowance for a message's envelope, so that a frame fits whatever the limit on payloads is.
 const FRAME_BYTES: usize = 8 << 10;
+/// Any node may have recorded the largest payload. The seals of small records can be several times as large as the records.
+const MESSAGE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + ENVELOPE_BYTES_MAX + 8 * BYTES_MAX;
 const FRAME_OVERHEAD_BYTES: usize = 64;
 const KIND_MAX: u8 = 3;

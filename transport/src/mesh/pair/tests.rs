@@ -186,6 +186,7 @@ fn hello(incarnation: u64, number: LinkNumber) -> Hello {
         incarnation: incarnation.into(),
         advertised: ([10, 0, 0, 1], 1).into(),
         lanes: 1,
+        frame_bytes_max: None,
         number,
     }
 }

@@ -68,6 +68,7 @@ pub(super) fn hello(run: &NodeRun, number: LinkNumber) -> Hello {
         incarnation: run.incarnation,
         advertised: run.addr,
         lanes: 1,
+        frame_bytes_max: None,
         number,
     }
 }

@@ -132,8 +132,8 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .refuses(408, "No part of the body arrived for 10 s.")
     .refuses(
         413,
-        "The payload and headers exceed `limits.payload_bytes_max`, the limit of the \
-         caller's role, or 48 KiB for a kept message.",
+        "The payload and headers exceed `limits.payload_bytes_max` here or on a node that would \
+         get them, the limit of the caller's role, or 48 KiB for a kept message.",
     )
     .refuses(429, "A publish rate is exceeded.")
     .header::<u64>(
@@ -251,9 +251,9 @@ fn refusal(error: &BroadcastError, topic: &Topic) -> Error {
         }
         BroadcastError::Keep(KeepError::Full) => StatusCode::INSUFFICIENT_STORAGE,
         BroadcastError::Denied(_) => StatusCode::FORBIDDEN,
-        BroadcastError::PayloadTooLarge { .. } | BroadcastError::Keep(KeepError::TooLarge(_)) => {
-            StatusCode::PAYLOAD_TOO_LARGE
-        }
+        BroadcastError::PayloadTooLarge { .. }
+        | BroadcastError::TooLargeForNode { .. }
+        | BroadcastError::Keep(KeepError::TooLarge(_)) => StatusCode::PAYLOAD_TOO_LARGE,
         BroadcastError::UnknownNode { .. }
         | BroadcastError::UnknownMember { .. }
         | BroadcastError::TooFewMembers { .. } => StatusCode::NOT_FOUND,

@@ -140,9 +140,11 @@ impl From<BroadcastError> for ToolError {
     fn from(error: BroadcastError) -> Self {
         match error {
             BroadcastError::Denied(denied) => denied.into(),
-            BroadcastError::PayloadTooLarge { .. } => Self(format!(
-                "Nothing was published: {error}. With these tools, send a shorter payload, or send it in parts."
-            )),
+            BroadcastError::PayloadTooLarge { .. } | BroadcastError::TooLargeForNode { .. } => {
+                Self(format!(
+                    "Nothing was published: {error}. With these tools, send a shorter payload, or send it in parts."
+                ))
+            }
             BroadcastError::Payload { .. } => Self(format!(
                 "Nothing was published: {error}. Correct the payload."
             )),
