@@ -200,6 +200,7 @@ pub mod jobs {
 ///
 /// Start at [`Message::kept`](crate::Message::kept).
 pub mod kept {
+    pub use crate::features::kept::pending_receipt::PendingReceipt;
     pub use crate::features::kept::request::{AGE_HEADER, KEEP_HEADER, KeepError};
 }
 

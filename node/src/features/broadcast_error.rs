@@ -7,7 +7,7 @@ use super::kept::request::KeepError;
 use super::rates::rate::Rate;
 use crate::core::access::permissions::Denied;
 
-/// Why a message was refused. Nobody has received it.
+/// Why a message was refused. Nobody has received it, unless the error is [`KeepError::NotStored`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BroadcastError {
@@ -151,6 +151,7 @@ impl BroadcastError {
             | Self::TooLargeForNode { .. }
             | Self::Keep(KeepError::TooLarge(_)) => "too_large",
             Self::Keep(KeepError::Full) => "full",
+            Self::RulesMissing | Self::Keep(KeepError::NotStored(_)) => "unavailable",
             Self::TopicTooLong { .. } | Self::Keep(_) | Self::MinMembers => "invalid",
             Self::UnknownNode { .. } | Self::UnknownMember { .. } => "unknown",
             Self::TooFewMembers { .. } => "too_few_members",
@@ -158,7 +159,6 @@ impl BroadcastError {
             | Self::TooManyMembers { .. }
             | Self::TooManyGroups { .. }
             | Self::NoRoom => "busy",
-            Self::RulesMissing => "unavailable",
             Self::Ended => "ended",
         }
     }

@@ -7,20 +7,23 @@
 //! copy, and never both.
 
 pub(crate) mod file;
+pub(crate) mod pending_receipt;
 pub(crate) mod recent;
 pub(crate) mod request;
 
+use std::path::Path;
 use std::slice;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLockWriteGuard};
 use tidings_bounds::accounts::{Account, Capacity, Charge, Resource};
 use tidings_membership::{Pattern, Scope, Topic};
 use tracing::warn;
 
+use self::file::{KeptFile, PendingWrite};
 use self::recent::{KeptWrite, RecentWrites};
-use self::request::{Keep, KeepError};
+use self::request::{Keep, KeepError, restore_life};
 use crate::core::broker::incoming::Incoming;
 use crate::core::broker::mailboxes::{Arrival, ignore};
 use crate::core::broker::publisher::Publisher;
@@ -42,6 +45,8 @@ pub(crate) struct KeptMessages {
     broker: Arc<Broker>,
     values: Arc<LastValues>,
     recent: Mutex<RecentWrites>,
+    /// Set before the node serves anybody, if it has a data directory.
+    file: OnceLock<Arc<KeptFile>>,
 }
 
 /// Holds the lock of the map while a peer's kept message goes to its subscribers.
@@ -58,10 +63,19 @@ impl KeptMessages {
             broker: Arc::clone(broker),
             values: Arc::clone(values),
             recent: Mutex::default(),
+            file: OnceLock::new(),
         }
     }
 
-    /// Stores a message of this node, and broadcasts it.
+    /// Loads the messages of earlier runs, and stores all later ones in the same file.
+    pub(crate) fn load(&self, data_dir: &Path) -> Arc<KeptFile> {
+        Arc::clone(
+            self.file
+                .get_or_init(|| KeptFile::load(data_dir, &self.values)),
+        )
+    }
+
+    /// Stores a message of this node, and broadcasts it. Its receipt must wait for the returned write.
     #[cold]
     pub(crate) fn publish(
         &self,
@@ -69,15 +83,15 @@ impl KeptMessages {
         (publisher, account): (Publisher, &Arc<Account>),
         mut message: Message,
         keep: Keep,
-    ) -> Result<Dispatch, KeepError> {
+    ) -> Result<(Dispatch, Option<PendingWrite>), KeepError> {
         let (mut map, now) = (self.values.kept.write(), self.values.now_us());
         let life = keep.life(map.get(&routes.scope, &message.topic), now);
         let value = Value::of(&routes.scope, &message, &self.broker.node, life);
         let charges = match keep {
             Keep::Clear => Vec::new(),
-            Keep::For(_) => charge(account, &map, &value, now)?,
+            _ => charge(account, &map, &value, now)?,
         };
-        match map.insert(value, now) {
+        match map.insert(value.clone(), now) {
             Merged::Full => return Err(KeepError::Full),
             Merged::Invalid => return Err(KeepError::TooLarge(message.size_bytes())),
             Merged::Untimely => return Err(KeepError::Clock),
@@ -88,6 +102,7 @@ impl KeptMessages {
                 message.set_frame_headers(life.add_to(headers));
             }
         }
+        let write = self.file.get().map(|file| file.write_now(value));
         map.set_charges(&routes.scope, &message.topic, charges);
         self.recent
             .lock()
@@ -95,7 +110,7 @@ impl KeptMessages {
         let reader = routes.read();
         let matching = match keep {
             Keep::Clear => Matching::default(),
-            Keep::For(_) => reader.matching(&message.topic),
+            _ => reader.matching(&message.topic),
         };
         let message = Arc::new(message);
         let batch = Batch::single(&message);
@@ -103,7 +118,7 @@ impl KeptMessages {
         let routes = (routes, &matching);
         self.broker
             .broadcast(routes, publisher, Reach::EveryNode, &batch, &mut dispatch);
-        Ok(dispatch)
+        Ok((dispatch, write))
     }
 
     /// Stores a message that has arrived from a peer. The caller hands it to its subscribers, and
@@ -189,9 +204,13 @@ impl KeptMessages {
     }
 
     /// Stores the kept message of another node, and counts it if that fails.
-    fn merge(&self, map: &mut LastValueMap, value: Value) -> Merged {
+    fn merge(&self, map: &mut LastValueMap, mut value: Value) -> Merged {
+        restore_life(&mut value);
         let node = value.node.clone();
-        let merged = map.merge(value, self.values.now_us());
+        let merged = map.merge(value.clone(), self.values.now_us());
+        if let Some(file) = self.file.get().filter(|_| merged == Merged::New) {
+            file.write_soon(value);
+        }
         if matches!(merged, Merged::Full | Merged::Untimely) {
             self.broker.counters.kept_refused.fetch_add(1, Relaxed);
         }

@@ -41,17 +41,14 @@ impl LastValues {
         let kept = Bounds {
             values_max: KEPT_MAX,
             bytes_max: KEPT_BYTES_MAX,
-            life_us_max: micros(KEEP_MAX),
         };
         let schemas = Bounds {
             values_max: 1_024,
             bytes_max: 4 << 20,
-            life_us_max: u64::MAX,
         };
         let history = Bounds {
             values_max: 20_000,
             bytes_max: 16 << 20,
-            life_us_max: u64::MAX,
         };
         Self {
             kept: RwLock::new(LastValueMap::new(kept)),
@@ -76,7 +73,7 @@ impl LastValues {
     }
 }
 
-/// The longest time for which a message can be kept.
+/// The longest time that a publisher can name for a kept message.
 pub(crate) const KEEP_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// The bounds of kept messages are not configurable, because nodes agree only if all have the same.
 pub(crate) const KEPT_MAX: usize = 10_000;

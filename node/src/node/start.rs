@@ -40,7 +40,6 @@ use crate::features::claims::service::Claims;
 use crate::features::history::file::HistoryFile;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::{Service, ServiceSetup};
-use crate::features::kept::file::KeptFile;
 use crate::features::quorum::service::Quorum;
 use crate::features::streams::inbound_feeds::InboundFeeds;
 use crate::features::streams::local_streams::LocalStreams;
@@ -148,7 +147,7 @@ impl Node {
             clock.clone(),
         ));
         features.schemas.set_incomplete(stored.lacks_rules());
-        let load_kept = |dir| KeptFile::load(dir, &features.last_values);
+        let load_kept = |dir| features.kept.load(dir);
         let kept_file = config.data_dir.as_deref().map(load_kept);
         // Without a data directory, a node with a certificate must assume that it has had peers.
         let has_peers = !stored.peers.is_empty() || config.data_dir.is_none() && identity.is_some();

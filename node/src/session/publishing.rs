@@ -11,13 +11,17 @@ use crate::core::broker::receipt::Receipt;
 use crate::core::message::Message;
 use crate::features::assured::Assured;
 use crate::features::assured::outcome::AssuredOptions;
+use crate::features::kept::pending_receipt::PendingReceipt;
 use crate::features::kept::request::KEEP_HEADER;
 
 impl Session {
     /// Sends a message to every subscriber of its topic on every node, once for each membership.
     ///
+    /// The call never waits, except for a [kept](Message::kept) message on a node with a data directory. It then blocks
+    /// its thread until the disk has the message, for up to 5 s. [`broadcast_async`](Self::broadcast_async) awaits that instead.
+    ///
     /// # Errors
-    /// See [`BroadcastError`]; nobody has received the message then.
+    /// See [`BroadcastError`].
     pub fn broadcast(&self, message: Message) -> Result<Receipt, BroadcastError> {
         self.broadcast_with(message, BroadcastOptions::default())
     }
@@ -34,7 +38,21 @@ impl Session {
         options: BroadcastOptions,
     ) -> Result<Receipt, BroadcastError> {
         let (receipt, _) = self.state.publish(message, iter::empty(), &options)?;
-        Ok(receipt)
+        Ok(receipt.block()?)
+    }
+
+    /// Like [`broadcast_with`](Self::broadcast_with), but does not block while a [kept](Message::kept) message is
+    /// written. Messages that are under way at the same time share a sync.
+    ///
+    /// # Errors
+    /// As [`broadcast_with`](Self::broadcast_with).
+    pub async fn broadcast_async(
+        &self,
+        message: Message,
+        options: BroadcastOptions,
+    ) -> Result<Receipt, BroadcastError> {
+        let (receipt, _) = self.state.publish(message, iter::empty(), &options)?;
+        Ok(receipt.confirmed().await?)
     }
 
     /// Publishes a message like [`broadcast_with`](Self::broadcast_with), followed by copies of it
@@ -52,10 +70,26 @@ impl Session {
         more: impl IntoIterator<Item = &'a [u8]>,
         options: BroadcastOptions,
     ) -> Result<(Receipt, usize), BroadcastError> {
+        let (receipt, count) = self.broadcast_pending(first, more, options)?;
+        Ok((receipt.block()?, count))
+    }
+
+    /// Like [`broadcast_batch`](Self::broadcast_batch), but leaves waiting for the disk to the caller. For
+    /// [gateways](crate::gateway).
+    ///
+    /// # Errors
+    /// As [`broadcast_batch`](Self::broadcast_batch).
+    pub fn broadcast_pending<'a>(
+        &self,
+        first: Message,
+        more: impl IntoIterator<Item = &'a [u8]>,
+        options: BroadcastOptions,
+    ) -> Result<(PendingReceipt, usize), BroadcastError> {
         self.state.publish(first, more.into_iter(), &options)
     }
 
     /// Removes the [kept](Message::kept) message of a topic on all nodes. Subscribers get nothing.
+    /// Like [`broadcast`](Self::broadcast), it blocks until the disk has the change.
     ///
     /// # Errors
     /// As [`broadcast`](Self::broadcast).
@@ -107,7 +141,7 @@ impl Session {
 
     /// Waits until there is room for the next message. Returns at once if there is room.
     ///
-    /// Publishing itself never waits. A publisher that awaits `room` after each message
+    /// Publishing itself never waits for room. A publisher that awaits `room` after each message
     /// whose receipt says [`must_wait`](Receipt::must_wait) is slowed to the speed of its slowest
     /// subscriber on any node, or of the slowest link. None of its messages is dropped
     /// for lack of room as long as its subscribers read. This is certain only if their

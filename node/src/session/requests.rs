@@ -24,6 +24,7 @@ use crate::core::routing::inbox_locations::PREFIX;
 use crate::core::routing::route::RouteChange;
 use crate::features::assured::outcome::{AssuredOptions, MemberOutcome, Outcome, WaitFor};
 use crate::features::everywhere::barriers::live_peers;
+use crate::features::kept::request::{Keep, KeepError};
 
 /// The result of [`Session::gather`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,7 +138,10 @@ impl Session {
         message: Message,
         limit: Duration,
     ) -> Result<Arc<Message>, RequestError> {
-        let publish = |request| async { Ok(self.broadcast(request)? != Receipt::default()) };
+        let publish = |request| async {
+            let receipt = self.broadcast_async(request, Default::default()).await?;
+            Ok(receipt != Receipt::default())
+        };
         self.request_through(message, limit, publish).await
     }
 
@@ -265,6 +269,9 @@ impl Session {
             let mut answer = Message::new(reply_to.clone(), payload).with_headers(headers);
             if asker.acknowledger.is_some() {
                 answer.set_answerer(asker.member);
+            }
+            if Keep::of(&answer)?.is_some() {
+                return Err(KeepError::Audience.into());
             }
             receipt = self.broadcast(answer)?;
         }

@@ -31,6 +31,8 @@ use crate::features::changes::is_change;
 use crate::features::history::recording::Recording;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::{error::JobError, options::SubmitOptions, submitting::Submitted};
+use crate::features::kept::file::PendingWrite;
+use crate::features::kept::pending_receipt::PendingReceipt;
 use crate::features::kept::request::Keep;
 use crate::features::spans::OpenSpan;
 
@@ -51,7 +53,7 @@ impl SessionState {
         mut first: Message,
         more: impl Iterator<Item = &'a [u8]>,
         options: &BroadcastOptions,
-    ) -> Result<(Receipt, usize), BroadcastError> {
+    ) -> Result<(PendingReceipt, usize), BroadcastError> {
         let is_for_all = options.to == Audience::Everyone;
 
         // 1. Admit: permissions, limits, schemas and rates.
@@ -69,9 +71,10 @@ impl SessionState {
         let more = more.take_while(|_| may_batch);
         let mut dispatch = Dispatch::default();
         let mut copies = 0;
+        let mut write = None;
         match (&options.to, admission.keep) {
-            (_, keep) if is_recorded => dispatch = self.record(first, publisher, keep)?,
-            (_, Some(keep)) => dispatch = self.keep(first, publisher, keep)?,
+            (_, keep) if is_recorded => (dispatch, write) = self.record(first, publisher, keep)?,
+            (_, Some(keep)) => (dispatch, write) = self.keep(first, publisher, keep)?,
             (Audience::Member(member), _) => {
                 dispatch = self.send_to_member(first, publisher, *member)?;
             }
@@ -92,7 +95,7 @@ impl SessionState {
         }
 
         // 4. Settle: remember the queues for which the publisher should wait.
-        Ok((self.settle(dispatch), copies))
+        Ok((PendingReceipt::new(self.settle(dispatch), write), copies))
     }
 
     /// Publishes an assured message, through the same stages.
@@ -271,12 +274,13 @@ impl SessionState {
         mut message: Message,
         publisher: Publisher,
         keep: Option<Keep>,
-    ) -> Result<Dispatch, BroadcastError> {
+    ) -> Result<(Dispatch, Option<Box<PendingWrite>>), BroadcastError> {
         self.stamp(&mut message);
         let recording = self.begin_recording(&mut message, publisher, false);
         let mut dispatch = Dispatch::default();
+        let mut write = None;
         match keep {
-            Some(keep) => dispatch = self.keep(message, publisher, keep)?,
+            Some(keep) => (dispatch, write) = self.keep(message, publisher, keep)?,
             None => {
                 _ = self.broadcast(
                     message,
@@ -288,7 +292,7 @@ impl SessionState {
             }
         }
         recording.commit(&mut dispatch);
-        Ok(dispatch)
+        Ok((dispatch, write))
     }
 
     fn begin_recording(
@@ -310,14 +314,16 @@ impl SessionState {
         message: Message,
         publisher: Publisher,
         keep: Keep,
-    ) -> Result<Dispatch, BroadcastError> {
+    ) -> Result<(Dispatch, Option<Box<PendingWrite>>), BroadcastError> {
         let mut message = match keep {
             Keep::Clear => Message::new(message.topic, ""),
-            Keep::For(_) => message,
+            _ => message,
         };
         self.stamp(&mut message);
         let kept = &self.node.features.kept;
-        Ok(kept.publish(&self.routes, (publisher, self.account()), message, keep)?)
+        let (dispatch, write) =
+            kept.publish(&self.routes, (publisher, self.account()), message, keep)?;
+        Ok((dispatch, write.map(Box::new)))
     }
 
     fn send_to_node(

@@ -23,7 +23,11 @@ fn keep_many(node: &Node) {
     let (session, _) = open_session(node);
     for number in 0..MESSAGES {
         let message = Message::new(format!("t.{number}").parse().unwrap(), vec![0; 200]);
-        session.broadcast(message.kept()).unwrap();
+        drop(
+            session
+                .broadcast_pending(message.kept(), [], Default::default())
+                .unwrap(),
+        );
     }
 }
 
@@ -56,6 +60,32 @@ async fn kept_messages_survive_a_restart_of_all_nodes() {
     keep_many(&node);
     node.leave().await;
     assert_eq!(start().await.stats().kept, MESSAGES);
+}
+
+#[tokio::test]
+async fn crash_right_after_a_receipt_brings_no_older_kept_message_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = async || Node::start(stored_in(dir.path()), None).await.unwrap();
+    let topic: tidings::Topic = "state".parse().unwrap();
+    let mut node = start().await;
+    for payload in [Some("old"), Some("new"), None] {
+        let (session, _inbox) = open_session(&node);
+        match payload {
+            Some(payload) => {
+                _ = session
+                    .broadcast(Message::new(topic.clone(), payload).kept())
+                    .unwrap()
+            }
+            None => session.clear_kept(&topic).unwrap(),
+        }
+        drop(node);
+        node = start().await;
+        let kept = open_session(&node).0.kept(&topic).unwrap();
+        assert_eq!(
+            kept.map(|kept| kept.payload.clone()),
+            payload.map(Into::into)
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -85,3 +85,51 @@ async fn peer_counts_what_a_late_clock_costs_and_keeps_messages_once_it_is_right
     keep_for_a_minute(&second, "after");
     until("it is kept", || first.stats().kept == 1).await;
 }
+
+#[tokio::test]
+async fn kept_message_stays_until_it_is_cleared_and_then_never_returns() {
+    let (authority, start) = (authority(), SystemNet.unix_time());
+    let years = 1_000_000 * MINUTE;
+    let machine = Machine::at(start - years);
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let run = async |number: usize, seed: Option<&Node>| {
+        let config = Config {
+            listen: loopback(),
+            seeds: Vec::from_iter(seed.and_then(Node::addr).map(Into::into)),
+            data_dir: Some(dirs[number].path().into()),
+            ..Config::default()
+        };
+        let is_now = machine.unix_time() == start;
+        let identity = is_now.then(|| identity(&authority, &format!("n{number}")));
+        Node::start_on(config, identity, machine.clone())
+            .await
+            .unwrap()
+    };
+    let keep = |node: &Node, topic: &str| {
+        let message = Message::new(topic.parse().unwrap(), "").kept();
+        open_session(node).0.broadcast(message).unwrap();
+    };
+    let away = run(0, None).await;
+    keep(&away, "stays");
+    keep(&away, "cleared");
+    away.leave().await;
+    machine.set(start - years + MINUTE);
+    let other = run(1, None).await;
+    let cleared = "cleared".parse().unwrap();
+    open_session(&other).0.clear_kept(&cleared).unwrap();
+    other.leave().await;
+
+    machine.set(start);
+    let other = run(1, None).await;
+    let away = run(0, Some(&other)).await;
+    let has = |node: &Node, topic: &str| {
+        let kept = open_session(node).0.kept(&topic.parse().unwrap());
+        kept.unwrap().is_some()
+    };
+    assert!(has(&away, "stays"));
+    until("both agree", || {
+        has(&other, "stays") && !has(&away, "cleared")
+    })
+    .await;
+    assert!(!has(&other, "cleared"));
+}

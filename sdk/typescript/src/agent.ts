@@ -77,7 +77,7 @@ export interface AskOptions extends CallOptions {
 }
 
 export interface PublishOptions extends AskOptions {
-  /** Keeps the message for later subscribers: for a day, or for this many milliseconds. */
+  /** Keeps the message for later subscribers: until it is replaced, or for this many milliseconds. */
   keep?: boolean | number | undefined;
 }
 

@@ -10,6 +10,7 @@ mod protocol;
 mod refusals;
 mod services;
 mod stopping;
+mod storing;
 mod streams;
 mod subscriptions;
 

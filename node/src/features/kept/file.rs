@@ -3,52 +3,98 @@
 //! New values are appended to one file, which is written anew once most of it is outdated. The later
 //! value of a topic wins in any order, so loading merges whatever is readable. After [`MAGIC`], each
 //! record has a length of 4 bytes, 8 bytes of the SHA-256 of its body, and a value as body.
+//!
+//! One write is under way at a time, and the next one takes all values that have come meanwhile. So they share a sync.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use ring::digest::{SHA256, digest};
+use tidings_membership::{Scope, Topic};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{error, warn};
 
+use super::request::{KeepError, restore_life};
 use crate::core::atomic_file::{WRITE_AGAIN, replace_data_file};
 use crate::core::questions::{decode, encode};
-use crate::features::last_values::LastValues;
+use crate::features::last_values::map::{Bounds, LastValueMap};
 use crate::features::last_values::value::Value;
+use crate::features::last_values::{KEPT_BYTES_MAX, LastValues};
 
 /// The file of a node's kept messages.
 #[derive(Debug)]
 pub(crate) struct KeptFile {
     path: PathBuf,
     values: Arc<LastValues>,
+    /// Publishers may run on threads outside the runtime.
+    runtime: Handle,
+    /// Locked for the whole of a write, and before the map and `queue`.
     written: Mutex<Written>,
+    queue: Mutex<Queue>,
+    /// These wake the tasks and the threads that wait for the end of a write.
+    ended: Notify,
+    ended_for_threads: Condvar,
 }
 
-/// The content of the file.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Written {
-    /// The checksum and the ids of the map at the last write.
-    checksum: u64,
-    ids: HashSet<u64>,
-    /// The length of the file. None if it is missing or damaged, so that nothing can be appended.
+    /// The length of the file. None if nothing can be appended, because the file is missing, is damaged, or lacks
+    /// values that are not queued.
     bytes: Option<usize>,
+    /// After a failed compaction, the length at which the next one is tried.
+    compacts_from: usize,
+}
+
+/// The changes that the file lacks, which are numbered from 1.
+#[derive(Debug, Default)]
+struct Queue {
+    /// The last value of each changed topic, up to [`KEPT_BYTES_MAX`]. Beyond that they are dropped, and the next
+    /// write stores the whole map.
+    values: HashMap<(Scope, Topic), Value>,
+    bytes: usize,
+    has_overflowed: bool,
+    last: u64,
+    /// The last change that a publisher waits for.
+    awaited: u64,
+    synced: u64,
+    /// The last change whose write has failed, and why.
+    failed: (u64, String),
+    /// When the present write for publishers has begun, if there is one.
+    writing_since: Option<Instant>,
+}
+
+/// A change that is on its way to the disk.
+#[derive(Debug)]
+pub(crate) struct PendingWrite {
+    file: Arc<KeptFile>,
+    number: u64,
+    deadline: Instant,
 }
 
 impl KeptFile {
     /// Loads the kept messages of an earlier run into `values`.
-    pub(crate) fn load(data_dir: &Path, values: &Arc<LastValues>) -> Arc<Self> {
+    pub(super) fn load(data_dir: &Path, values: &Arc<LastValues>) -> Arc<Self> {
         let path = data_dir.join(FILE);
-        let (mut map, now) = (values.kept.write(), values.now_us());
+        let now = values.now_us();
+        // A value may precede the one that has made room for it, so the bounds apply only to the result.
+        let mut loaded = LastValueMap::new(Bounds {
+            values_max: usize::MAX,
+            bytes_max: usize::MAX,
+        });
         let read = fs::read(&path).and_then(|content| {
             let mut rest = content.strip_prefix(MAGIC).ok_or(ErrorKind::InvalidData)?;
             while !rest.is_empty() {
-                map.merge(take_record(&mut rest).ok_or(ErrorKind::InvalidData)?, now);
+                let mut value = take_record(&mut rest).ok_or(ErrorKind::InvalidData)?;
+                restore_life(&mut value);
+                loaded.merge(value, now);
             }
             Ok(content.len())
         });
@@ -58,28 +104,57 @@ impl KeptFile {
             let path = path.display();
             warn!(%path, %error, "cannot read all kept messages; peers send those that they have");
         }
+        let mut map = values.kept.write();
+        loaded
+            .values()
+            .for_each(|value| _ = map.merge(value.clone(), now));
         let written = Written {
-            checksum: map.checksum(),
-            ids: map.ids_from(0).collect(),
             bytes: read.ok(),
+            compacts_from: 0,
         };
         Arc::new(Self {
             path,
             values: Arc::clone(values),
+            runtime: Handle::current(),
             written: Mutex::new(written),
+            queue: Mutex::default(),
+            ended: Notify::new(),
+            ended_for_threads: Condvar::new(),
         })
     }
 
+    /// Queues a value that the map has just taken, and for which nobody waits.
+    pub(super) fn write_soon(&self, value: Value) {
+        self.queue.lock().push(value);
+    }
+
+    /// Begins to write a value that the map has just taken.
+    pub(super) fn write_now(self: &Arc<Self>, value: Value) -> PendingWrite {
+        let (mut queue, now) = (self.queue.lock(), Instant::now());
+        queue.push(value);
+        queue.awaited = queue.last;
+        let is_hanging = queue
+            .writing_since
+            .is_some_and(|since| since + WAIT_MAX <= now);
+        if queue.writing_since.is_none() {
+            queue.writing_since = Some(now);
+            let file = Arc::clone(self);
+            self.runtime.spawn_blocking(move || file.write_awaited());
+        }
+        PendingWrite {
+            file: Arc::clone(self),
+            number: queue.last,
+            deadline: if is_hanging { now } else { now + WAIT_MAX },
+        }
+    }
+
+    /// Writes the values of peers, and repeats failed writes, for as long as the node runs.
     pub(crate) async fn follow(self: Arc<Self>) {
-        let mut stored = self.values.kept.read().checksum();
         loop {
             sleep(INTERVAL).await;
-            let checksum = self.values.kept.read().checksum();
-            if checksum != stored {
-                match self.flush().await {
-                    true => stored = checksum,
-                    false => sleep(WRITE_AGAIN).await,
-                }
+            let is_synced = self.queue.lock().is_synced();
+            if !is_synced && !self.flush().await {
+                sleep(WRITE_AGAIN).await;
             }
         }
     }
@@ -103,38 +178,159 @@ impl KeptFile {
         read()
     }
 
+    fn write_awaited(&self) {
+        loop {
+            // The publishers get the error, and `follow` logs it.
+            let _ = self.write();
+            let mut queue = self.queue.lock();
+            if queue.outcome(queue.awaited).is_some() {
+                queue.writing_since = None;
+                return;
+            }
+            queue.writing_since = Some(Instant::now());
+        }
+    }
+
     fn write(&self) -> io::Result<()> {
-        let mut written = self.written.lock();
-        let map = self.values.kept.read();
-        if map.checksum() == written.checksum {
+        let written = &mut *self.written.lock();
+        let mut queue = self.queue.lock();
+        if queue.is_synced() {
             return Ok(());
         }
-        let bytes_max = 2 * map.bytes() + SLACK_BYTES;
-        // If this write fails, the next one must not append to what it has left.
-        let appends_at = written.bytes.take().filter(|bytes| *bytes <= bytes_max);
-        let is_due = |(id, _): &(u64, &Value)| appends_at.is_none() || !written.ids.contains(id);
-        let due = map.with_ids().filter(is_due);
-        let due: Vec<_> = due.map(|(_, value)| value.clone()).collect();
-        let (checksum, ids) = (map.checksum(), map.ids_from(0).collect());
-        drop(map);
+        let last = queue.last;
+        let values = std::mem::take(&mut queue.values);
+        queue.bytes = 0;
+        if std::mem::take(&mut queue.has_overflowed) {
+            written.bytes = None;
+        }
+        drop(queue);
 
-        let mut content = appends_at.map_or(MAGIC.to_vec(), |_| Vec::new());
-        due.iter().for_each(|value| put_record(&mut content, value));
-        match appends_at {
-            None => replace_data_file(&self.path, &content, 0o600)?,
-            Some(_) => {
-                let mut file = OpenOptions::new().append(true).open(&self.path)?;
-                file.write_all(&content)?;
-                file.sync_data()?;
+        let result = match written.bytes {
+            Some(bytes) => self.append(written, bytes, values.values()),
+            None => self.rewrite(written),
+        };
+        let mut queue = self.queue.lock();
+        match &result {
+            Ok(()) => queue.synced = last,
+            Err(error) => {
+                queue.failed = (last, error.to_string());
+                let newer = std::mem::take(&mut queue.values);
+                queue.bytes = 0;
+                values
+                    .into_values()
+                    .chain(newer.into_values())
+                    .for_each(|value| queue.insert(value));
             }
         }
+        drop(queue);
+        self.ended.notify_waiters();
+        self.ended_for_threads.notify_all();
+        result.map(|()| self.compact(written))
+    }
+
+    fn append<'a>(
+        &self,
+        written: &mut Written,
+        bytes: usize,
+        values: impl Iterator<Item = &'a Value>,
+    ) -> io::Result<()> {
+        let mut content = Vec::new();
+        values.for_each(|value| put_record(&mut content, value));
+        written.bytes = None;
+        let mut file = OpenOptions::new().append(true).open(&self.path)?;
+        let result = file.write_all(&content).and_then(|()| file.sync_data());
+        // After a failed sync, the system may never write those bytes, so the next attempt writes them again.
+        written.bytes = match result {
+            Ok(()) => Some(bytes + content.len()),
+            Err(_) => file.set_len(bytes as u64).ok().map(|()| bytes),
+        };
+        result
+    }
+
+    fn rewrite(&self, written: &mut Written) -> io::Result<()> {
+        let values: Vec<_> = self.values.kept.read().values().cloned().collect();
+        let mut content = MAGIC.to_vec();
+        values
+            .iter()
+            .for_each(|value| put_record(&mut content, value));
+        replace_data_file(&self.path, &content, 0o600)?;
         *written = Written {
-            checksum,
-            ids,
-            bytes: Some(appends_at.unwrap_or(0) + content.len()),
+            bytes: Some(content.len()),
+            compacts_from: 0,
         };
         Ok(())
     }
+
+    /// Writes the file anew if most of it is outdated. If the disk has no room for that, appending may still work.
+    fn compact(&self, written: &mut Written) {
+        let live_bytes = self.values.kept.read().bytes();
+        let bytes_max = written.compacts_from.max(2 * live_bytes + SLACK_BYTES);
+        if let Some(bytes) = written.bytes.filter(|bytes| *bytes > bytes_max)
+            && let Err(error) = self.rewrite(written)
+        {
+            written.compacts_from = bytes + live_bytes + SLACK_BYTES;
+            warn!(path = %self.path.display(), %error, "cannot compact the file of kept messages");
+        }
+    }
+}
+
+impl Queue {
+    fn push(&mut self, value: Value) {
+        self.last += 1;
+        self.insert(value);
+    }
+
+    fn insert(&mut self, value: Value) {
+        self.bytes += value.bytes();
+        let key = (value.scope.clone(), value.topic.clone());
+        self.bytes -= self.values.insert(key, value).map_or(0, |old| old.bytes());
+        if self.bytes > KEPT_BYTES_MAX {
+            (self.values, self.bytes) = Default::default();
+            self.has_overflowed = true;
+        }
+    }
+
+    fn is_synced(&self) -> bool {
+        self.synced == self.last
+    }
+
+    /// Returns the result of the write of a change, once it has one.
+    fn outcome(&self, number: u64) -> Option<Result<(), KeepError>> {
+        match &self.failed {
+            _ if number <= self.synced => Some(Ok(())),
+            (last, why) => (number <= *last).then(|| Err(KeepError::NotStored(why.clone()))),
+        }
+    }
+}
+
+impl PendingWrite {
+    /// Waits until the change would survive a loss of power.
+    pub(crate) async fn wait(&self) -> Result<(), KeepError> {
+        loop {
+            let ended = self.file.ended.notified();
+            if let Some(outcome) = self.file.queue.lock().outcome(self.number) {
+                return outcome;
+            }
+            timeout_at(self.deadline, ended)
+                .await
+                .map_err(|_| hanging())?;
+        }
+    }
+
+    /// Like [`wait`](Self::wait), but blocks the thread.
+    pub(crate) fn block(&self) -> Result<(), KeepError> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        let mut queue = self.file.queue.lock();
+        let is_open = |queue: &mut Queue| queue.outcome(self.number).is_none();
+        self.file
+            .ended_for_threads
+            .wait_while_for(&mut queue, is_open, left);
+        queue.outcome(self.number).unwrap_or_else(|| Err(hanging()))
+    }
+}
+
+fn hanging() -> KeepError {
+    KeepError::NotStored("the disk does not answer".into())
 }
 
 fn put_record(content: &mut Vec<u8>, value: &Value) {
@@ -161,7 +357,9 @@ fn checksum(body: &[u8]) -> [u8; 8] {
 
 pub(crate) const FILE: &str = "kept";
 const MAGIC: &[u8] = b"tidings-kept\x01";
-/// The longest time that a change waits for its write.
+/// The longest time that a publisher waits for the disk.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The longest time that a peer's value waits for its write.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Keeps a file with few values from being written anew all the time.
 const SLACK_BYTES: usize = 1 << 20;
@@ -174,7 +372,8 @@ mod tests {
     use super::*;
     use crate::core::clock::Clock;
     use crate::core::message::Message;
-    use crate::features::kept::request::Keep;
+    use crate::features::kept::request::{KEEP_HEADER, Keep};
+    use crate::features::last_values::life::Life;
 
     fn load(dir: &Path) -> Arc<KeptFile> {
         let values = LastValues::new(Clock::start(Arc::new(SystemNet)));
@@ -186,10 +385,9 @@ mod tests {
         let (scope, now) = (Default::default(), file.values.now_us());
         let mut map = file.values.kept.write();
         let life = Keep::For(Duration::from_secs(600)).life(map.get(&scope, &message.topic), now);
-        map.insert(
-            Value::of(&scope, &message, &"n1".parse().unwrap(), life),
-            now,
-        );
+        let value = Value::of(&scope, &message, &"n1".parse().unwrap(), life);
+        map.insert(value.clone(), now);
+        file.write_soon(value);
         drop(map);
         file.write().unwrap();
     }
@@ -198,8 +396,8 @@ mod tests {
         file.values.kept.read().checksum()
     }
 
-    #[test]
-    fn file_stays_small_while_a_value_changes() {
+    #[tokio::test]
+    async fn file_stays_small_while_a_value_changes() {
         let dir = tempfile::tempdir().unwrap();
         let file = load(dir.path());
         keep(&file, "still", 9);
@@ -208,8 +406,47 @@ mod tests {
         assert_eq!(checksum_of(&load(dir.path())), checksum_of(&file));
     }
 
-    #[test]
-    fn values_before_and_after_a_torn_write_survive() {
+    #[tokio::test]
+    async fn file_of_release_0_6_loads_with_the_times_that_publishers_have_asked_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let set = load(dir.path()).values.now_us();
+        let [day, month] = [1, 30].map(|days| set + days * 86_400_000_000);
+        // The header, the times in the file, and the times after loading.
+        let cases = [
+            ("true", [day, day], [day, day]),
+            ("30days", [month, month], [month, month]),
+            ("true", [month, month], [u64::MAX, u64::MAX]),
+            ("1day", [day, month], [day, u64::MAX]),
+            ("clear", [set, month], [set, u64::MAX]),
+        ];
+        for (header, [expires, forgotten], expected) in cases {
+            let mut message = Message::new("a".parse().unwrap(), "");
+            message.headers.set(KEEP_HEADER, header);
+            let life = Life {
+                set,
+                expires,
+                forgotten,
+            };
+            let mut content = MAGIC.to_vec();
+            put_record(
+                &mut content,
+                &Value::of(&Scope::default(), &message, &"n1".parse().unwrap(), life),
+            );
+            fs::write(dir.path().join(FILE), content).unwrap();
+            let life = load(dir.path())
+                .values
+                .kept
+                .read()
+                .values()
+                .next()
+                .unwrap()
+                .life;
+            assert_eq!([life.expires, life.forgotten], expected, "{header}");
+        }
+    }
+
+    #[tokio::test]
+    async fn values_before_and_after_a_torn_write_survive() {
         let dir = tempfile::tempdir().unwrap();
         let file = load(dir.path());
         keep(&file, "whole", 9);

@@ -20,13 +20,14 @@ pub(crate) struct LastValueMap {
     /// All ids combined by XOR.
     checksum: u64,
     bytes: usize,
+    /// The number and the bytes of the values that clear their topics.
+    cleared: [usize; 2],
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
     pub(crate) values_max: usize,
     pub(crate) bytes_max: usize,
-    pub(crate) life_us_max: u64,
 }
 
 #[derive(Debug)]
@@ -65,6 +66,7 @@ impl LastValueMap {
             by_expiry: BTreeSet::new(),
             checksum: 0,
             bytes: 0,
+            cleared: [0; 2],
         }
     }
 
@@ -77,11 +79,16 @@ impl LastValueMap {
         self.by_expiry.range((now + 1, 0)..).count()
     }
 
-    /// Returns the number of values and their bytes, without those that have expired by this time.
+    /// Returns the number of values and their bytes, without those that clear their topics or have expired by this time.
     pub(crate) fn fill(&self, now: Option<u64>) -> [usize; 2] {
         let expired = self.by_expiry.range(..(now.map_or(0, |now| now + 1), 0));
         let expired = expired.filter_map(|(_, id)| self.value(*id));
-        expired.fold([self.by_id.len(), self.bytes], |[count, bytes], value| {
+        let expired = expired.filter(|value| !value.life.is_clear());
+        let all = [
+            self.by_id.len() - self.cleared[0],
+            self.bytes - self.cleared[1],
+        ];
+        expired.fold(all, |[count, bytes], value| {
             [count - 1, bytes - value.bytes()]
         })
     }
@@ -132,9 +139,7 @@ impl LastValueMap {
     /// Stores a value if it is the newest of its topic, and there is room.
     pub(crate) fn insert(&mut self, mut value: Value, now: u64) -> Merged {
         let life = &mut value.life;
-        let latest = life.set.saturating_add(self.bounds.life_us_max);
-        life.expires = life.expires.min(latest);
-        life.forgotten = life.forgotten.clamp(life.expires, latest);
+        life.forgotten = life.forgotten.max(life.expires);
         if life.set > now + CLOCK_AHEAD_US_MAX {
             return Merged::Untimely;
         }
@@ -167,6 +172,9 @@ impl LastValueMap {
         self.by_key.insert(key, id);
         self.checksum ^= id;
         self.bytes += value.bytes();
+        if value.life.is_clear() {
+            self.cleared = [self.cleared[0] + 1, self.cleared[1] + value.bytes()];
+        }
         let entry = Entry {
             value,
             stored: now,
@@ -190,16 +198,16 @@ impl LastValueMap {
         merged
     }
 
-    /// Removes the values whose time as a tombstone is over.
+    /// Frees the charges of expired values, and removes those whose time as a tombstone is over.
     pub(crate) fn forget(&mut self, now: u64) {
-        let expired = self.by_expiry.range(..(now + 1, 0)).map(|(_, id)| *id);
-        let is_forgotten = |id: &u64| {
-            self.value(*id)
-                .is_some_and(|value| value.life.forgotten <= now)
-        };
-        for id in expired.filter(is_forgotten).collect::<Vec<_>>() {
-            self.remove(id);
+        let mut forgotten = Vec::new();
+        for (_, id) in self.by_expiry.range(..(now + 1, 0)) {
+            if let Some(entry) = self.by_id.get_mut(id) {
+                entry.charges = Vec::new();
+                forgotten.extend((entry.value.life.forgotten <= now).then_some(*id));
+            }
         }
+        forgotten.into_iter().for_each(|id| self.remove(id));
     }
 
     /// Removes the values that were set while the clock was far ahead. Peers have refused them,
@@ -281,6 +289,9 @@ impl LastValueMap {
             self.by_expiry.remove(&(entry.expiry(), id));
             self.checksum ^= id;
             self.bytes -= value.bytes();
+            if value.life.is_clear() {
+                self.cleared = [self.cleared[0] - 1, self.cleared[1] - value.bytes()];
+            }
         }
     }
 }
@@ -322,7 +333,6 @@ mod tests {
         LastValueMap::new(Bounds {
             values_max,
             bytes_max: 1 << 20,
-            life_us_max: 1_000,
         })
     }
 
@@ -393,14 +403,12 @@ mod tests {
     }
 
     #[test]
-    fn no_value_is_from_the_far_future_or_lasts_beyond_the_bound() {
+    fn no_value_is_from_the_far_future() {
         let mut map = map(9);
         let future = value("a", CLOCK_AHEAD_US_MAX + 2, 9);
         assert_eq!(map.merge(future.clone(), 1), Merged::Untimely);
         assert_eq!(map.merge(future, 2), Merged::New);
         assert_eq!(map.remove_future(1), 1, "after a step back of the clock");
-        map.merge(value("a", 1, u64::MAX - 1), 1);
-        assert_eq!((map.count_live(1_000), map.count_live(1_001)), (1, 0));
     }
 
     proptest! {

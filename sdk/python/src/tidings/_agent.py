@@ -188,9 +188,9 @@ class Agent:
     ) -> Receipt | None:
         """Publishes a message, and returns its receipt.
 
-        `keep` retains it for later subscribers: for a day, or for this many seconds. `to` names the only member or
-        node that gets it. With `confirm=False` the call does not wait for the node, and the next `flush` or `close`
-        raises a refusal. There is no receipt then, nor for an agent whose role may not subscribe to an inbox.
+        `keep` retains it for later subscribers: until it is replaced, or for this many seconds. `to` names the only
+        member or node that gets it. With `confirm=False` the call does not wait for the node, and the next `flush` or
+        `close` raises a refusal. There is no receipt then, nor for an agent whose role may not subscribe to an inbox.
         """
         connection = self._connection
         checked_name(topic)

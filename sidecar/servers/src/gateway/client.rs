@@ -8,6 +8,8 @@ mod claims;
 mod gaps;
 mod job_requests;
 mod jobs;
+mod kept_receipts;
+mod kept_writes;
 mod missed_changes;
 mod no_responders;
 mod node_requests;
@@ -47,6 +49,7 @@ use crate::common::audience;
 use acks::PendingAcks;
 use claims::ClientClaims;
 use jobs::ClientJobs;
+use kept_writes::KeptWrites;
 use pending_requests::PendingRequests;
 use presence::NextMetadata;
 use questions::Questions;
@@ -84,6 +87,7 @@ pub(super) struct Client {
     /// Whether a message was not published because the session had already ended. No receipt or
     /// PONG may be sent afterwards, because it would confirm that message.
     has_unpublished: bool,
+    pub(super) kept_writes: KeptWrites,
     /// Requests to the node that are not answered yet.
     pub(super) requests: PendingRequests,
     /// The jobs that the client submits, works on and asks about.
@@ -135,6 +139,7 @@ impl Client {
             has_sought_key: false,
             receipts: None,
             has_unpublished: false,
+            kept_writes: KeptWrites::default(),
             requests: PendingRequests::default(),
             jobs: ClientJobs::default(),
             claims: ClientClaims::default(),
@@ -176,6 +181,7 @@ impl Client {
             }
             Some(Err(error)) => return self.refuse(op, error).map(|()| 0),
         };
+        let writes = self.kept_writes.len();
         let outcome = match op {
             Op::Ping => {
                 self.confirm_claims();
@@ -206,11 +212,23 @@ impl Client {
         match outcome {
             Ok(recipients) => {
                 if self.options.verbose {
-                    self.out.extend_from_slice(b"+OK\r\n");
+                    self.send_ok(writes);
                 }
                 Ok(recipients)
             }
             Err(error) => self.refuse(op, error).map(|()| 0),
+        }
+    }
+
+    /// Confirms an operation, before which the client had this many kept messages on their way to the disk.
+    fn send_ok(&mut self, writes: usize) {
+        match self.kept_writes.added_since(writes) {
+            Some(write) => {
+                write.owes_ok = true;
+                // The client matches each `+OK` with its operation by their order.
+                self.kept_writes.hold_client();
+            }
+            None => self.out.extend_from_slice(b"+OK\r\n"),
         }
     }
 
@@ -365,8 +383,12 @@ impl Client {
         } else {
             repeats
         };
-        match self.session.broadcast_batch(message, repeats, options) {
-            Ok((receipt, count)) => {
+        match self.session.broadcast_pending(message, repeats, options) {
+            Ok((pending, count)) => {
+                let receipt = pending.unconfirmed();
+                if pending.needs_disk() {
+                    self.kept_writes.add(subject, pending);
+                }
                 *repeated = count;
                 self.has_backpressure |= receipt.must_wait();
                 if self.options.tidings_receipts || self.receipts.is_some() {

@@ -48,6 +48,9 @@ pub(super) async fn run(
         return;
     };
     let reason = connection.serve().await;
+    if reason == CloseReason::NodeStopped {
+        Box::pin(connection.client.finish_writes()).await;
+    }
     let registration = &mut connection.registration;
     let identity = connection.client.session.access().name();
     reason.log(
@@ -295,6 +298,7 @@ impl Connection {
             claims,
             streams,
             assured,
+            kept_writes,
             ..
         } = &mut self.client;
         tokio::select! {
@@ -323,6 +327,7 @@ impl Connection {
                 let record = &self.registration.record;
                 self.client.deliver_stream_events(events, |bytes| record.count_out(bytes));
             }
+            ended = kept_writes.next() => self.client.finish_write(*ended),
             event = claims.next() => self.client.handle_claim_event(event),
             ended = session.disallowed() => self.client.disallow(&ended),
             Some(Ok((reply_to, outcomes))) = assured.join_next() => self.client.send_outcomes(&reply_to, outcomes),

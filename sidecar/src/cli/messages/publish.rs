@@ -27,9 +27,9 @@ pub(crate) struct PublishArgs {
     message: MessageArgs,
     #[command(flatten)]
     audience: AudienceArgs,
-    /// Keep the message for subscribers that come later: for a day, or as in --keep=1h
-    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "1day", conflicts_with_all = ["assured", "local", "node", "member"])]
-    keep: Option<Time<1, 2_592_000_000>>,
+    /// Keep the message for subscribers that come later: until it is replaced, or for a time as in --keep=1h
+    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, conflicts_with_all = ["assured", "local", "node", "member"])]
+    keep: Option<Option<Time<1, 2_592_000_000>>>,
     /// Publish nothing, and remove the kept message of the topic
     #[arg(long, conflicts_with_all = ["payload", "keep", "assured", "local", "node", "member"])]
     clear: bool,
@@ -120,7 +120,12 @@ impl MessageArgs {
 pub(crate) async fn publish(mut args: PublishArgs) -> anyhow::Result<()> {
     let flags = [
         args.audience.header(),
-        args.keep.map(|time| (KEEP_HEADER, time.to_string())),
+        args.keep.map(|time| {
+            (
+                KEEP_HEADER,
+                time.map_or("true".into(), |time| time.to_string()),
+            )
+        }),
         args.clear.then(|| (KEEP_HEADER, "clear".into())),
         args.min_members
             .map(|min| (MIN_MEMBERS_HEADER, min.to_string())),

@@ -345,3 +345,26 @@ async fn answer_to_a_question_for_all_members_counts_as_that_of_the_member() {
     let (gathered, ()) = tokio::join!(asker.gather(question, "30s".parse().unwrap()), answer);
     assert_eq!(gathered.unwrap().answers[0].message.payload, "idle");
 }
+
+#[tokio::test]
+async fn agent_learns_that_its_kept_message_is_not_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = NodeConfig {
+        data_dir: Some(dir.path().into()),
+        ..NodeConfig::default()
+    };
+    let server = TestServer::open(Node::start(config, None).await.unwrap(), |_| ()).await;
+    std::fs::create_dir(dir.path().join("kept")).unwrap();
+    let agent = server.agent();
+    let mut arguments = json!({ "topic": "status", "payload": "busy", "keep": true });
+    for inbox in [None, Some(agent.subscribe("other").await)] {
+        if let Some(inbox) = inbox {
+            arguments["inbox"] = inbox.into();
+        }
+        let error = agent.tool("publish", arguments.clone()).await.unwrap_err();
+        assert!(
+            error.contains("not stored") && !error.contains("Nothing"),
+            "{error}"
+        );
+    }
+}

@@ -12,7 +12,8 @@ impl Client {
     /// Whether to apply this operation later: a request on a topic without a known subscriber, while
     /// the node is still learning who subscribes on other nodes. Otherwise the client would be told
     /// that nobody listens. Its next operations wait, too, so that they keep their order.
-    /// The [renewal of a token](Self::postpones_renewal) may have to wait as well.
+    /// The [renewal of a token](Self::postpones_renewal) may have to wait as well, and a PING waits until the disk
+    /// has the client's kept messages.
     pub(in crate::gateway) fn postpones(&mut self, op: &Op<'_>) -> bool {
         if let Op::Publish(publication) = op
             && self.options.no_responders
@@ -25,12 +26,18 @@ impl Client {
             self.requests.hold(topic, known);
             return true;
         }
+        if matches!(op, Op::Ping) {
+            return self.kept_writes.hold_client();
+        }
         self.login.is_some() && self.postpones_renewal(op)
     }
 
     /// Whether the client's next operation has to wait.
     pub(in crate::gateway) fn must_wait(&self) -> bool {
-        self.has_backpressure || self.requests.holds_client() || self.jobs.holds_client()
+        self.has_backpressure
+            || self.requests.holds_client()
+            || self.jobs.holds_client()
+            || self.kept_writes.holds_client()
     }
 
     /// Fails a request on this topic that the client has not read. The payload is its `sid` and its reply subject.

@@ -260,11 +260,16 @@ impl Client {
             ..*request
         };
         let sum_until_ping = self.receipts.replace(Box::new(Receipt::default().into()));
+        let writes = self.kept_writes.len();
         let published = self.publish(&publication, Repeats::default(), &mut 0);
         let receipt = std::mem::replace(&mut self.receipts, sum_until_ping);
         let recipients = published?;
         if self.has_unpublished {
             return Ok(0);
+        }
+        if let Some(write) = self.kept_writes.added_since(writes) {
+            write.reply_to = Some(reply_to);
+            return Ok(recipients);
         }
         let json = serde_json::to_vec(&receipt).expect("numbers always serialise");
         self.answer_directly(&Message::new(reply_to, json));

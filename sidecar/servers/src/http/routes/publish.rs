@@ -80,8 +80,8 @@ pub(super) fn add_routes(table: &mut RouteTable) {
          `tracestate` and `Tidings-*` become headers of the message. The node drops the \
          content type `application/x-www-form-urlencoded`, which curl sends by default, and \
          headers that claim to name the sender.\n\nIf subscribers or links are behind, the \
-         node delays its answer for up to `limits.publish_wait_max`. After an error status, \
-         nobody has received the message.\n\nUse at most one of `reach`, `node` and `member`. \
+         node delays its answer for up to `limits.publish_wait_max`. A kept message is on the \
+         node's disk before the answer. After an error status other than 507, nobody has received the message.\n\nUse at most one of `reach`, `node` and `member`. \
          If the query has one, the three corresponding headers do not choose the receivers.",
     )
     .query::<PublishQuery>()
@@ -100,8 +100,8 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .parameter::<String>(
         "Tidings-Keep",
-        "Keeps (retains) the message for later subscribers: `true` for a day, or a duration \
-         from 1 ms to 30 days. `clear` removes the topic's kept message. A kept message \
+        "Keeps (retains) the message for later subscribers: `true` until it is replaced, or \
+         for a duration from 1 ms to 30 days. `clear` removes the topic's kept message. A kept message \
          cannot be assured or limited to some receivers.",
     )
     .parameter::<Congestion>(
@@ -145,7 +145,8 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "The node is leaving, is short of memory, lacks its policy or schemas, or has too \
          many open assured messages, publishers or long-lived requests.",
     )
-    .refuses(507, "The cluster holds as many kept messages as it may.");
+    .refuses(507, "The cluster holds as many kept messages as it may. Or the message was published, but \
+         the node's disk has not taken it.");
     table.add(route, publish);
 }
 
@@ -204,7 +205,10 @@ async fn publish(
         to,
         ..BroadcastOptions::default()
     };
-    let receipt = session.broadcast_with(message, options).map_err(refusal)?;
+    let receipt = session
+        .broadcast_async(message, options)
+        .await
+        .map_err(refusal)?;
     drop(held);
     if receipt.must_wait() {
         // The time limit holds for all subscribers together.
@@ -249,7 +253,9 @@ fn refusal(error: &BroadcastError, topic: &Topic) -> Error {
         BroadcastError::RateExceeded { retry_after, .. } => {
             return Error::too_early(text, *retry_after);
         }
-        BroadcastError::Keep(KeepError::Full) => StatusCode::INSUFFICIENT_STORAGE,
+        BroadcastError::Keep(KeepError::Full | KeepError::NotStored(_)) => {
+            StatusCode::INSUFFICIENT_STORAGE
+        }
         BroadcastError::Denied(_) => StatusCode::FORBIDDEN,
         BroadcastError::PayloadTooLarge { .. }
         | BroadcastError::TooLargeForNode { .. }

@@ -23,7 +23,7 @@ pub(crate) struct PublishArguments {
     /// Headers to send along.
     #[serde(default)]
     pub(crate) headers: Vec<Header>,
-    /// Whether agents that subscribe within a day get this message first, until another kept one
+    /// Whether agents that subscribe later get this message first, until another kept one
     /// replaces it. For a current state, such as a status.
     #[serde(default)]
     pub(crate) keep: bool,

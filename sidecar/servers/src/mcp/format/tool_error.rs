@@ -151,6 +151,9 @@ impl From<BroadcastError> for ToolError {
             BroadcastError::RateExceeded { .. } => Self(format!(
                 "Nothing was published: {error}. If you and another agent only answer each other, stop."
             )),
+            BroadcastError::Keep(error @ tidings::kept::KeepError::NotStored(_)) => {
+                Self(format!("The node's disk has failed: {error}."))
+            }
             BroadcastError::Ended => Self::leaving(),
             error => Self(format!("Nothing was published: {:#}.", anyhow!(error))),
         }

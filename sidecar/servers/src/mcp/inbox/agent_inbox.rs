@@ -167,7 +167,7 @@ impl AgentInbox {
             Some(asker) => self
                 .session
                 .answer_to(&asker, message.headers, message.payload),
-            None => self.session.broadcast_with(message, options),
+            None => self.session.broadcast_async(message, options).await,
         }?;
         Ok(wait_for_room(&self.session, receipt, wait).await)
     }

@@ -133,7 +133,8 @@ impl Call<'_> {
         let scope = self.publish_scope(given.scope.clone())?;
         let message = build_published(given)?;
         let session = self.shared.publishers.session(self.caller, &scope)?;
-        Ok(agent_inbox::wait_for_room(&session, session.broadcast(message)?, wait).await)
+        let receipt = session.broadcast_async(message, Default::default()).await?;
+        Ok(agent_inbox::wait_for_room(&session, receipt, wait).await)
     }
 
     async fn subscribe(&self, given: SubscribeArguments) -> Result<SubscribeResult, ToolError> {

@@ -110,7 +110,8 @@ fn publish_here(asker: &Session, request: Message) -> Result<bool, RequestError>
         skip_own: true,
         ..BroadcastOptions::default()
     };
-    Ok(asker.broadcast_with(request, options)? != Receipt::default())
+    let (receipt, _) = asker.broadcast_pending(request, [], options)?;
+    Ok(receipt.unconfirmed() != Receipt::default())
 }
 
 /// Like [`publish_here`], on the node of the asker's inbox. The answer still reaches this node,

@@ -73,7 +73,8 @@ fn node_reports_a_disk_that_hangs_and_its_peer_takes_over() {
     assert!(get(&first, "/metrics").contains("tidings_job_store_failing 1"));
 
     let mut subscriber = second.subscriber(&["chat", "--count=1"]);
-    first.publish(&["--keep", "chat", "hello"]);
+    let keep = tidings(&["pub", "--keep", "chat", "hello", "--server", &first.client]);
+    assert!(complaint(keep).contains("the disk does not answer"));
     assert_eq!(lines(subscriber.stdout()), ["hello"]);
     until("the peer has taken over", || {
         !get(&second, "/metrics").contains("tidings_jobs_taken_over_total 0")
