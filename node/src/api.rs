@@ -35,7 +35,7 @@ pub mod assured {
     pub use crate::core::message::acknowledger::Acknowledger;
     pub use crate::features::assured::Assured;
     pub use crate::features::assured::outcome::{
-        AssuredOptions, MemberOutcome, Outcome, Outcomes, WaitFor,
+        AssuredOptions, Copies, MemberOutcome, Outcome, Outcomes, WaitFor,
     };
     pub use crate::features::assured::quorum::MIN_MEMBERS_HEADER;
 }

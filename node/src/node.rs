@@ -26,6 +26,7 @@ mod receiving;
 mod recovery;
 mod search;
 pub(crate) mod seeds;
+mod solitude;
 mod stored;
 mod stored_holders;
 mod tasks;

@@ -23,7 +23,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
-use self::outcome::{AssuredOptions, Outcomes};
+use self::outcome::{AssuredOptions, Copies, Outcomes};
 use self::tracker::{Accepted, AssuredTracker};
 
 /// The future [`Outcomes`] of an assured message.
@@ -37,12 +37,16 @@ pub struct Assured {
     members: usize,
     done: oneshot::Receiver<Outcomes>,
     timeout: Pin<Box<Sleep>>,
-    /// Set if the message is recorded in the history. Resolves once a crash of this node cannot
-    /// lose the message.
-    is_safe: Option<Safety>,
+    /// Set if the message is recorded in the history.
+    safety: Option<Safety>,
 }
 
-pub(crate) type Safety = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+/// Follows the copies of a message in the history.
+pub(crate) struct Safety {
+    /// Resolves once the message is safe, or there is no point in waiting for that. None afterwards.
+    pub(crate) settled: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    pub(crate) copies: Box<dyn Fn() -> Copies + Send + Sync>,
+}
 
 impl fmt::Debug for Assured {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -58,7 +62,7 @@ impl Assured {
         tracker: Arc<AssuredTracker>,
         accepted: Accepted,
         options: AssuredOptions,
-        is_safe: Option<Safety>,
+        safety: Option<Safety>,
     ) -> Self {
         Self {
             tracker,
@@ -66,7 +70,7 @@ impl Assured {
             members: accepted.members,
             done: accepted.done,
             timeout: Box::pin(sleep(options.timeout.get())),
-            is_safe,
+            safety,
         }
     }
 
@@ -80,17 +84,22 @@ impl Future for Assured {
     type Output = Outcomes;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcomes> {
-        if self
-            .is_safe
-            .as_mut()
-            .is_some_and(|is_safe| is_safe.as_mut().poll(cx).is_pending())
+        let Self {
+            safety, timeout, ..
+        } = &mut *self;
+        if let Some(safety) = safety
+            && let Some(settled) = &mut safety.settled
         {
-            ready!(self.timeout.as_mut().poll(cx));
+            if settled.as_mut().poll(cx).is_pending() {
+                ready!(timeout.as_mut().poll(cx));
+            }
+            safety.settled = None;
         }
-        self.is_safe = None;
         loop {
             if let Poll::Ready(done) = Pin::new(&mut self.done).poll(cx) {
-                return Poll::Ready(done.expect("closing a message sends its outcomes"));
+                let mut outcomes = done.expect("closing a message sends its outcomes");
+                outcomes.copies = self.safety.as_ref().map(|safety| (safety.copies)());
+                return Poll::Ready(outcomes);
             }
             ready!(self.timeout.as_mut().poll(cx));
             self.tracker.close(self.id);

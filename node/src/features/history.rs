@@ -32,8 +32,8 @@ mod topic;
 pub(crate) mod wire;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -48,7 +48,7 @@ use tokio_util::sync::CancellationToken;
 use self::bell::Bells;
 use self::entry::TopicKey;
 use self::page::Page;
-use self::progress::{Backlog, Copies};
+use self::progress::{Backlog, Progress};
 use self::record::{LogId, Origin};
 use self::rules::{Applied, Rules, Setting};
 use self::store::{Now, Store};
@@ -81,7 +81,9 @@ pub(crate) struct Histories {
     state: Mutex<State>,
     arrivals: Arrivals,
     backlog: Arc<Backlog>,
-    copies: watch::Sender<Copies>,
+    progress: watch::Sender<Progress>,
+    /// The number of the last assured message. A node that is alone syncs its file up to there at once.
+    last_assured: AtomicU64,
     /// Wakes the exchange when this node's log has a new item.
     recorded: Notify,
     /// Wakes the writer of the history file when there is a change to write.
@@ -122,10 +124,6 @@ impl Histories {
         clock: Clock,
     ) -> Self {
         let bytes_max = limits.history_bytes_max.get();
-        let copies = Copies {
-            written: u64::MAX,
-            ..Copies::default()
-        };
         Self {
             log: origin.log(),
             origin,
@@ -145,7 +143,8 @@ impl Histories {
             }),
             arrivals: Arrivals::default(),
             backlog: Arc::new(Backlog::new(bytes_max / 8)),
-            copies: watch::Sender::new(copies),
+            progress: watch::Sender::default(),
+            last_assured: AtomicU64::new(0),
             recorded: Notify::new(),
             unwritten: Notify::new(),
             first_rule: CancellationToken::new(),
@@ -275,10 +274,17 @@ impl Histories {
         self.state.lock().bells.ring_for_rules();
     }
 
-    /// Waits until all messages that were published here so far would survive the end of this node.
+    /// Records whether the node has no peers, not even one that it cannot reach.
+    pub(crate) fn set_alone(&self, is_alone: bool) {
+        self.note_progress(|progress| progress.is_alone = is_alone);
+    }
+
+    /// Waits until a peer has all messages that were published here so far, if any peer is live.
     pub(crate) async fn hand_over(&self) {
         let head = self.state.lock().store.head(self.log);
-        progress::is_safe(self.copies.subscribe(), head).await;
+        let mut progress = self.progress.subscribe();
+        let is_done = |progress: &Progress| progress.fetched >= head || !progress.has_live_peers;
+        let _ = progress.wait_for(is_done).await;
     }
 
     /// Whether the node has all history that it can get for now.
@@ -331,11 +337,11 @@ impl Histories {
         }
     }
 
-    fn note_copies(&self, change: impl FnOnce(&mut Copies)) {
-        self.copies.send_if_modified(|copies| {
-            let before = *copies;
-            change(copies);
-            *copies != before
+    fn note_progress(&self, change: impl FnOnce(&mut Progress)) {
+        self.progress.send_if_modified(|progress| {
+            let before = *progress;
+            change(progress);
+            *progress != before
         });
     }
 }

@@ -141,6 +141,14 @@ impl Search {
         !self.sought.lock().is_empty()
     }
 
+    /// Whether a seed leads to another node, or may do so once its lookup has succeeded.
+    pub(crate) fn may_find_peer(&self) -> bool {
+        let is_own = |sought: &Sought| {
+            sought.is_looked_up && sought.problem.is_none() && sought.addrs.is_empty()
+        };
+        !self.sought.lock().iter().all(is_own)
+    }
+
     /// Returns whether the search has [finished](Self::finish), or has found no peer for long
     /// enough. Once it is over, it stays over: a node that loses its peers goes on serving.
     pub(crate) fn is_over(&self, has_peer: bool) -> bool {

@@ -10,7 +10,9 @@ use tracing::warn;
 use super::answering::PeerQuestion;
 use super::last_values::{descriptions, repair, succession};
 use super::stored::Stored;
-use super::{Node, answering, data_dir, expiry, known_peers, own_addrs, recovery, search, wiring};
+use super::{
+    Node, answering, data_dir, expiry, known_peers, own_addrs, recovery, search, solitude, wiring,
+};
 use crate::core::broker::mailboxes::SessionTask;
 use crate::core::flow::credit_gate::Withholding;
 use crate::core::questions::long_polls;
@@ -123,7 +125,10 @@ impl Node {
                 transport,
                 membership.clone(),
             )),
-            None => histories.set_caught_up(),
+            None => {
+                histories.set_alone(true);
+                histories.set_caught_up();
+            }
         }
         if self.is_ready() {
             return histories.set_ready();
@@ -143,6 +148,14 @@ impl Node {
         self.spawn(expiry::log_expiry(
             transport.clone(),
             Arc::clone(&self.inner.net),
+        ));
+        let histories = Arc::clone(&sessions.features.histories);
+        self.spawn(solitude::follow(
+            stored.peers.iter().map(|(node, _)| node.clone()).collect(),
+            Arc::clone(&self.inner.search),
+            sessions.membership.clone(),
+            transport.revocations().clone(),
+            move |is_alone| histories.set_alone(is_alone),
         ));
         let policies = transport.policies().clone();
         if let Some(dir) = self.config().data_dir.clone() {

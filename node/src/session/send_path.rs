@@ -142,14 +142,14 @@ impl SessionState {
             members,
             &view,
         )?;
-        let is_safe = recording.map(|recording| {
-            let is_safe = Box::pin(recording.is_safe());
+        let safety = recording.map(|recording| {
+            let safety = recording.safety();
             recording.commit(&mut dispatch);
-            is_safe as _
+            safety
         });
         self.settle(dispatch);
         let tracker = Arc::clone(&assured.tracker);
-        Ok(Assured::new(tracker, accepted, options, is_safe))
+        Ok(Assured::new(tracker, accepted, options, safety))
     }
 
     /// Submits a job, through the same stages. Its receipt comes once it is stored.

@@ -207,6 +207,50 @@ async fn live_reader_can_answer_and_acknowledge_what_a_later_one_only_reads() {
     );
 }
 
+/// Returns whether an assured message without members is complete within this time.
+async fn is_complete_within(session: &Session, timeout: Duration) -> bool {
+    let options = AssuredOptions {
+        timeout: timeout.try_into().unwrap(),
+        ..AssuredOptions::default()
+    };
+    let assured = session.broadcast_assured(message("team.shop", 1), options);
+    assured.unwrap().await.is_complete()
+}
+
+#[tokio::test]
+async fn assured_message_is_not_complete_while_its_node_is_cut_off() {
+    let (authority, dir) = (authority(), tempfile::tempdir().unwrap());
+    let config = Config {
+        data_dir: Some(dir.path().into()),
+        ..Config::default()
+    };
+    let start = async || start_node(&authority, "n1", None, config.clone()).await;
+    let node = start().await;
+    let peer = start_node(&authority, "n2", Some(&node), Config::default()).await;
+    let has_peer = |node: &Node| node.view().has_live_peer();
+    until("they have met", || has_peer(&node) && peer.is_ready()).await;
+    let session = keep(&node, 10).await;
+    let briefly = Duration::from_millis(300);
+    assert!(is_complete_within(&session, crate::DEADLINE).await);
+
+    drop(peer);
+    until("the peer is down", || !has_peer(&node)).await;
+    assert!(!is_complete_within(&session, briefly).await);
+    node.leave().await;
+    let node = start().await;
+    let (session, _inbox) = open_session(&node);
+    assert!(
+        !is_complete_within(&session, briefly).await,
+        "after a restart"
+    );
+
+    let peer = start_node(&authority, "n2", Some(&node), Config::default()).await;
+    assert!(is_complete_within(&session, crate::DEADLINE).await);
+    peer.leave().await;
+    until("the peer has left", || !has_peer(&node)).await;
+    assert!(is_complete_within(&session, crate::DEADLINE).await);
+}
+
 #[tokio::test]
 async fn other_subscribers_get_messages_as_before_and_nobody_can_forge_a_cursor() {
     let cluster = cluster(2).await;

@@ -28,9 +28,16 @@ export interface Outcome {
 }
 
 export interface Outcomes {
-  /** Whether every member has reached the state that the call waited for. */
+  /**
+   * Whether every member has reached the state that the call waited for. On a topic with a history, a second node must
+   * also have the message, or else the disk of a node without peers.
+   */
   complete: boolean;
   members: Outcome[];
+  /** The number of nodes that are known to have the message in their history. Only on a topic with a history. */
+  copies?: number;
+  /** The number of those nodes that are known to have it on a disk. */
+  copiesOnDisk?: number;
 }
 
 export type Answer = Message & { member: Recipient };
@@ -113,9 +120,10 @@ function requestOptions(connection: Connection, options: AskAllOptions, waitFor:
   return { timeout, answerTimeout, signal, headers: encodeHeaders(traced(headers), instructions) };
 }
 
-function outcomesOf(topic: string, { complete, members }: OutcomesAnswer): Outcomes {
+function outcomesOf(topic: string, { complete, members, copies, copies_on_disk }: OutcomesAnswer): Outcomes {
   return {
     complete,
+    ...(copies === undefined ? {} : { copies, copiesOnDisk: copies_on_disk ?? 0 }),
     members: members.map(({ member, node, agent, outcome }) => ({
       member: { id: member, node, agent: agent ?? undefined, address: topic },
       outcome,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tidings::assured::{AssuredOptions, WaitFor};
 use tidings::history::{Notice, Retention, Start};
 use tidings::{Delivery, Message, Node, Pattern, SubscribeOptions, Topic};
-use tokio::time::Instant;
 
 use crate::clients::resuming::Dialer;
 use crate::clients::session::open_unrecorded;
@@ -57,9 +56,10 @@ pub(crate) async fn publish(node: Node, burst: Burst, journal: Journal) -> Optio
         &journal,
         HistoryEvent::Published(step, Burst { messages, ..burst }),
     );
-    let until = Instant::now() + options.timeout.get();
-    assured?.await;
-    (Instant::now() < until).then(|| record(&journal, HistoryEvent::Confirmed(step)))
+    let copies = assured?.await.copies?;
+    copies
+        .is_safe
+        .then(|| record(&journal, HistoryEvent::Confirmed(step)))
 }
 
 /// Reads for as long as the simulation runs.

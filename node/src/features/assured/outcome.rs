@@ -78,6 +78,22 @@ pub struct Outcomes {
     pub wait_for: WaitFor,
     /// Each member once.
     pub members: Vec<MemberOutcome>,
+    /// The copies of the message, if its topic has a history.
+    pub copies: Option<Copies>,
+}
+
+/// The copies of an assured message in the history, as far as the publisher's node knows of them. It waits only for
+/// the first peer, and does not learn when peers sync their disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Copies {
+    /// The number of nodes that are known to have the message.
+    pub nodes: usize,
+    /// The number of those nodes that are known to have it on a disk.
+    pub on_disk: usize,
+    /// Whether a second node has the message. A node without peers needs it on its own disk instead, unless it has
+    /// no data directory. A node that cannot reach its peers still has peers.
+    pub is_safe: bool,
 }
 
 impl Default for AssuredOptions {
@@ -92,14 +108,15 @@ impl Default for AssuredOptions {
 impl Outcomes {
     /// Whether every member has taken the message, or acknowledged it if the publisher
     /// waited for that. True if there are no members, so
-    /// [require](crate::Message::requiring_members) some.
+    /// [require](crate::Message::requiring_members) some. On a topic with a history, the
+    /// message must also be [safe](Copies::is_safe).
     pub fn is_complete(&self) -> bool {
         let is_met = |member: &MemberOutcome| match member.outcome {
             Outcome::Acknowledged => true,
             Outcome::Taken => self.wait_for == WaitFor::Taken,
             _ => false,
         };
-        self.members.iter().all(is_met)
+        self.members.iter().all(is_met) && self.copies.is_none_or(|copies| copies.is_safe)
     }
 
     /// The number of members with this outcome.

@@ -48,7 +48,11 @@ impl OutcomeTracker {
         Self {
             nodes: nodes.collect(),
             open: members.len(),
-            outcomes: Outcomes { wait_for, members },
+            outcomes: Outcomes {
+                wait_for,
+                members,
+                copies: None,
+            },
         }
     }
 
@@ -92,7 +96,9 @@ impl OutcomeTracker {
     /// Returns up to `max` members of a node without a final outcome. The next call
     /// continues where this one ended.
     pub(crate) fn due(&mut self, node: usize, max: usize) -> Vec<MemberId> {
-        let Outcomes { wait_for, members } = &self.outcomes;
+        let Outcomes {
+            wait_for, members, ..
+        } = &self.outcomes;
         let NodeMembers { places, next, .. } = &mut self.nodes[node];
         let order = (*next..places.end).chain(places.start..*next);
         let open = order.filter(|at| !is_final(*wait_for, members[*at].outcome));

@@ -77,9 +77,8 @@ struct Request {
 
 /// Exchanges logs for as long as the node runs. It does nothing until the first rule is declared.
 pub(crate) async fn run(histories: Arc<Histories>, transport: Transport, membership: Membership) {
-    // Assume that there are peers until the first request, so that no message counts as safe merely because it is on
-    // disk.
-    histories.note_copies(|copies| copies.has_peers = true);
+    // Assume that there are peers until the first request, so that a node that leaves at once still hands its log over.
+    histories.note_progress(|progress| progress.has_live_peers = true);
     histories.first_rule().await;
     let (_, mut watch) = membership.watch_nodes();
     let mut ticks = interval(TICK);
@@ -278,7 +277,7 @@ impl Exchange {
             .filter(|source| !source.is_too_old())
             .peekable();
         let has_peers = sources.peek().is_some();
-        histories.note_copies(|copies| copies.has_peers = has_peers);
+        histories.note_progress(|progress| progress.has_live_peers = has_peers);
         let is_caught_up = match has_peers {
             true => self.repairs.has_completed && sources.all(|source| source.is_caught_up),
             false => !self.sources.is_empty() || histories.ready.is_cancelled(),
@@ -375,7 +374,7 @@ impl Exchange {
             .map(|asker| asker.after.min(head))
             .max()
             .unwrap_or(0);
-        histories.note_copies(|copies| copies.fetched = copies.fetched.max(fetched));
+        histories.note_progress(|progress| progress.fetched = progress.fetched.max(fetched));
         for asker in self.askers.values_mut().filter(|asker| asker.after < head) {
             if let Some(id) = asker.waiting.take() {
                 self.departures

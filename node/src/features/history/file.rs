@@ -23,6 +23,7 @@ use twox_hash::XxHash3_128;
 use super::Histories;
 use super::cursor::Positions;
 use super::page::{Excerpt, Page};
+use super::progress::DiskState;
 use crate::core::atomic_file::WRITE_AGAIN;
 use crate::core::disk::{Disk, DiskFile, open_when_free};
 use crate::core::questions::{decode, encode_into};
@@ -42,6 +43,8 @@ struct Writer {
     generation: u64,
     file: Option<Box<dyn DiskFile>>,
     content: Content,
+    /// The content at the last sync that has succeeded.
+    synced: Content,
     /// Whether the file of the previous generation still has to be emptied.
     has_predecessor: bool,
     is_synced: bool,
@@ -75,7 +78,7 @@ impl HistoryFile {
         disk: Arc<dyn Disk>,
         has_peers: bool,
     ) -> Arc<Self> {
-        histories.note_copies(|copies| copies.written = 0);
+        histories.note_progress(|progress| progress.disk = DiskState::Working);
         let file = Arc::new(Self {
             histories: Arc::clone(histories),
             disk,
@@ -94,26 +97,34 @@ impl HistoryFile {
         file
     }
 
-    /// Writes each change at once, so that it survives the end of the process, and syncs soon afterwards.
+    /// Writes each change at once, so that it survives the end of the process, and syncs soon afterwards. It syncs
+    /// at once if a publisher waits for that.
     pub(crate) async fn follow(self: Arc<Self>) {
         self.histories.first_rule().await;
         let mut sync_at: Option<Instant> = None;
         let mut rewrite_at = Instant::now();
         loop {
             let now = Instant::now();
-            let syncs = sync_at.take_if(|at| *at <= now).is_some();
+            let progress = *self.histories.progress.borrow();
+            let is_awaited =
+                progress.is_alone && self.histories.last_assured.load(SeqCst) > progress.synced;
+            let syncs = sync_at.take_if(|at| *at <= now).is_some() || is_awaited;
             let rewrites = rewrite_at <= now && self.histories.has_cleared.swap(false, SeqCst);
             if rewrites {
                 rewrite_at = now + REWRITE_PAUSE;
             }
-            match self.on_disk(move |file| file.write(syncs, rewrites)).await {
+            let step = self.on_disk(move |file| file.write(syncs, rewrites)).await;
+            let disk = step
+                .as_ref()
+                .map_or(DiskState::Failing, |_| DiskState::Working);
+            self.histories
+                .note_progress(|progress| progress.disk = disk);
+            match step {
                 Ok(Step::HasMore) => continue,
                 Ok(Step::Unsynced) => _ = sync_at.get_or_insert(now + SYNC_DELAY),
                 Ok(Step::Synced) => {}
                 Err(error) => {
                     error!(%error, "cannot store the history, so a restart of all nodes would lose its latest messages");
-                    self.histories
-                        .note_copies(|copies| copies.written = u64::MAX);
                     self.histories.has_cleared.fetch_or(rewrites, SeqCst);
                     sleep(WRITE_AGAIN).await;
                     continue;
@@ -178,6 +189,7 @@ impl HistoryFile {
             *self.writer.lock() = Writer {
                 generation,
                 file: None,
+                synced: content.clone(),
                 content,
                 has_predecessor,
                 is_synced: false,
@@ -256,14 +268,22 @@ impl HistoryFile {
             content.bytes += bytes.len() as u64;
             writer.is_synced = false;
         }
-        let written = content.heads.get(&self.histories.log).copied().unwrap_or(0);
         writer.content = content;
-        self.histories
-            .note_copies(|copies| copies.written = written);
         let is_complete = writer.has_predecessor && !has_more;
         if (syncs || is_complete) && !writer.is_synced {
-            file.sync()?;
+            // After a failed sync, the system may never write those bytes, although later syncs succeed.
+            file.sync()
+                .inspect_err(|_| writer.content = writer.synced.clone())?;
+            writer.synced = writer.content.clone();
             writer.is_synced = true;
+            let head = writer
+                .synced
+                .heads
+                .get(&self.histories.log)
+                .copied()
+                .unwrap_or(0);
+            self.histories
+                .note_progress(|progress| progress.synced = progress.synced.max(head));
         }
         if is_complete {
             self.open(writer.generation + 1, 0)?.sync()?;

@@ -3,28 +3,53 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::core::flow::backpressure::{Backpressure, QueueFill};
 use crate::core::flow::full_queues::BlockingQueue;
+use crate::features::assured::outcome::Copies;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Copies {
+pub(super) struct Progress {
     /// The last number that any peer has.
     pub(super) fetched: u64,
-    /// The last number that is in the file, or `u64::MAX` if the node has no working file.
-    pub(super) written: u64,
+    /// The last number that would survive a loss of power.
+    pub(super) synced: u64,
+    pub(super) disk: DiskState,
     /// Whether any live peer keeps the history.
-    pub(super) has_peers: bool,
+    pub(super) has_live_peers: bool,
+    /// Whether the node has no peers, not even one that it cannot reach.
+    pub(super) is_alone: bool,
 }
 
-/// Waits until the message with this number would survive a crash of this node.
-pub(super) async fn is_safe(mut copies: watch::Receiver<Copies>, number: u64) {
-    let is_safe =
-        |copies: &Copies| copies.fetched >= number || !copies.has_peers && copies.written >= number;
-    // Fails only when the node has stopped.
-    let _ = copies.wait_for(is_safe).await;
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum DiskState {
+    /// The node has no data directory.
+    #[default]
+    Absent,
+    Working,
+    /// The last write or sync has failed.
+    Failing,
+}
+
+impl Progress {
+    /// Returns the known copies of the message with this number.
+    pub(super) fn copies_of(&self, number: u64) -> Copies {
+        let is_fetched = self.fetched >= number;
+        let is_synced = self.synced >= number;
+        let is_stored = is_synced || self.disk == DiskState::Absent;
+        Copies {
+            nodes: 1 + usize::from(is_fetched),
+            on_disk: usize::from(is_synced),
+            is_safe: is_fetched || self.is_alone && is_stored,
+        }
+    }
+
+    /// Whether the message with this number is safe, or there is no point in waiting for that.
+    pub(super) fn is_settled(&self, number: u64) -> bool {
+        self.copies_of(number).is_safe || self.is_alone && self.disk == DiskState::Failing
+    }
 }
 
 /// The part of the log that the slowest peer has not fetched yet. Publishers wait while the backlog is

@@ -8,14 +8,15 @@ use tidings_identity::Incarnation;
 use tidings_membership::{Scope, Topic};
 use tidings_transport::Peer;
 
+use super::Histories;
 use super::record::{Origin, Record};
 use super::wire::VERSION;
-use super::{Histories, progress};
 use crate::core::broker::receipt::Dispatch;
 use crate::core::message::Message;
 use crate::core::message::headers::Headers;
 use crate::core::message::sender_headers::ENTRY;
 use crate::core::routing::inbox_locations::is_inbox;
+use crate::features::assured::Safety;
 use crate::features::last_values::value::micros;
 
 /// A message that has been given a log number. It enters the history only when it is committed.
@@ -86,9 +87,21 @@ impl Histories {
 }
 
 impl Recording<'_> {
-    /// Returns a future that waits until the message would survive a crash of this node.
-    pub(crate) fn is_safe(&self) -> impl Future<Output = ()> + Send + Sync + use<> {
-        progress::is_safe(self.histories.copies.subscribe(), self.record.number)
+    /// Returns the means to wait until the message would survive a crash of this node.
+    pub(crate) fn safety(&self) -> Safety {
+        let number = self.record.number;
+        self.histories.last_assured.store(number, Relaxed);
+        let progress = self.histories.progress.subscribe();
+        let mut changing = progress.clone();
+        Safety {
+            settled: Some(Box::pin(async move {
+                // Fails only when the node has stopped.
+                let _ = changing
+                    .wait_for(|progress| progress.is_settled(number))
+                    .await;
+            })),
+            copies: Box::new(move || progress.borrow().copies_of(number)),
+        }
     }
 
     pub(crate) fn commit(self, dispatch: &mut Dispatch) {

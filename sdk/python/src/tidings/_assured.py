@@ -30,8 +30,13 @@ class Outcome:
 @dataclass(frozen=True, slots=True)
 class Outcomes:
     complete: bool
-    """Whether every member has taken the message, or has acknowledged it if the publisher waited for that."""
+    """Whether every member has taken the message, or has acknowledged it if the publisher waited for that.
+    On a topic with a history, a second node must also have it, or else the disk of a node without peers."""
     members: list[Outcome]
+    copies: int | None = None
+    """The number of nodes that are known to have the message in their history. None if the topic has no history."""
+    copies_on_disk: int | None = None
+    """The number of those nodes that are known to have it on a disk."""
 
     @classmethod
     def _of(cls, fields: _answers.Outcomes, topic: str) -> Self:
@@ -39,7 +44,7 @@ class Outcomes:
             Outcome(Recipient(member["member"], member["node"], member["agent"], topic), member["outcome"])
             for member in fields["members"]
         ]
-        return cls(fields["complete"], members)
+        return cls(fields["complete"], members, fields.get("copies"), fields.get("copies_on_disk"))
 
 
 class Answer(Message):

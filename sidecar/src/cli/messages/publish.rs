@@ -185,9 +185,22 @@ async fn assured(
     let all = answer.members.len();
     let lacking = all - answer.members.iter().filter(is_done).count();
     ensure!(
-        answer.complete,
+        lacking == 0,
         "{lacking} of {all} members have not {wanted} the message"
     );
+    ensure!(
+        answer.complete,
+        "the history may lose the message, because {}",
+        match answer.copies_on_disk {
+            Some(0) => "neither another node nor this node's disk has it",
+            _ => "this node is cut off from its peers, and has the only copy",
+        }
+    );
+    if (answer.copies, answer.copies_on_disk) == (Some(1), Some(0)) {
+        output::write_stderr(
+            "warning: the message is in memory only, because its node has no data directory",
+        );
+    }
     Ok(())
 }
 

@@ -84,3 +84,28 @@ async fn failed_write_of_a_kept_message_is_reported_and_made_up_for() {
     );
     assert!(String::from_utf8_lossy(&fs::read(file).unwrap()).contains("early"));
 }
+
+#[tokio::test]
+async fn assured_message_with_a_history_is_complete_only_once_a_lone_node_has_synced_it() {
+    for is_working in [true, false] {
+        let (gateway, dir) = start_on_disk().await;
+        if !is_working {
+            fs::create_dir(dir.path().join("history.0")).unwrap();
+        }
+        let mut agent = Agent::of(&gateway, "a").await;
+        agent
+            .request("$TIDINGS.history.keep", &[], r#"{"topic":"room"}"#)
+            .await;
+        let expected = json!({
+            "complete": is_working,
+            "copies": 1,
+            "copies_on_disk": u8::from(is_working),
+            "wait_for": "taken",
+            "members": [],
+        });
+        assert_eq!(
+            agent.request("room", &["Tidings-Assured: 30s"], "").await,
+            expected
+        );
+    }
+}

@@ -36,7 +36,7 @@ struct Published {
     burst: Burst,
     /// None if its node has begun to leave meanwhile.
     run: Option<Run>,
-    /// Whether the burst was confirmed while its node had peers, so that a peer must have a copy.
+    /// Whether the burst was confirmed while its node had peers, even unreachable ones, so that a peer must have a copy.
     is_copied: bool,
 }
 
@@ -81,10 +81,8 @@ impl History {
             }
             HistoryEvent::Clearing(_) => {}
             HistoryEvent::Confirmed(step) => {
-                let has_had_peers = truth.false_deaths == 0
-                    && self.ended.is_empty()
-                    && truth.hosts.len() > 1
-                    && truth.liars == 0;
+                let has_had_peers =
+                    self.ended.is_empty() && truth.hosts.len() > 1 && truth.liars == 0;
                 self.bursts
                     .entry(step)
                     .and_modify(|burst| burst.is_copied = has_had_peers);
