@@ -20,6 +20,7 @@ mod libraries;
 mod limits;
 mod mcp;
 mod metrics;
+mod mixed_limits;
 mod outages;
 mod page;
 mod resuming;
