@@ -234,6 +234,8 @@ export type WaitFor = "taken" | "acknowledged";
 
 export interface Outcomes {
   complete: boolean;
+  copies?: number;
+  copies_on_disk?: number;
   members: Array<OutcomesMember>;
   wait_for: WaitFor;
 }

@@ -273,6 +273,8 @@ WaitFor = Literal["taken", "acknowledged"]
 @final
 class Outcomes(TypedDict):
     complete: bool
+    copies: NotRequired[int]
+    copies_on_disk: NotRequired[int]
     members: list[OutcomesMember]
     wait_for: WaitFor
 
