@@ -38,7 +38,7 @@ pub struct Submission {
     pub attempts: usize,
     /// The first backoff, in milliseconds. Default 100.
     pub backoff_ms: u64,
-    /// The longest wait for a worker, in milliseconds. Default a day.
+    /// The longest wait for a worker, in milliseconds. Default none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// The longest time without a progress report, in milliseconds. Default none.
@@ -170,7 +170,7 @@ impl Submission {
             copies: self.copies.try_into().ok()?,
             attempts: self.attempts.try_into().ok()?,
             backoff: time(self.backoff_ms).try_into().ok()?,
-            ttl: ttl.transpose().ok()?,
+            ttl: ttl.unwrap_or(Ok(JobOptions::default().ttl)).ok()?,
             deadline: deadline.transpose().ok()?,
         })
     }

@@ -25,8 +25,8 @@ pub struct JobOptions {
     /// value. Default 1 s, at most a day.
     pub backoff: Time<0, DAY_MS>,
     /// How long the job waits for a worker before it expires. The time begins again with each retry.
-    /// At most 30 days. Default none: the job waits until a worker takes it.
-    pub ttl: Option<Time<1, { 30 * DAY_MS }>>,
+    /// The default is the longest value, which means that the job waits until a worker takes it.
+    pub ttl: Time<1, NO_TTL_MS>,
     /// How long a worker may have the job without [reporting progress](crate::jobs::Job::progress).
     /// After that, the attempt has failed. Default none: the job stays while its worker lives.
     pub deadline: Option<Time<1, { 30 * DAY_MS }>>,
@@ -39,7 +39,7 @@ impl Default for JobOptions {
             copies: Count::MAX,
             attempts: Count::of::<5>(),
             backoff: Time::of_ms::<1_000>(),
-            ttl: None,
+            ttl: Time::of_ms::<NO_TTL_MS>(),
             deadline: None,
         }
     }
@@ -89,3 +89,6 @@ impl From<JobOptions> for SubmitOptions {
         }
     }
 }
+
+/// A thousand years. Nodes of release 0.6 need a TTL in each record, and can still show this one as a date.
+pub(super) const NO_TTL_MS: u64 = 365_000 * DAY_MS;

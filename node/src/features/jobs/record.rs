@@ -16,7 +16,7 @@ use super::config::DAY_MS;
 use super::id::{JobId, fingerprint};
 use super::info::{JobInfo, JobState, ScheduleHistory};
 use super::notes::Notes;
-use super::options::JobOptions;
+use super::options::{JobOptions, NO_TTL_MS};
 use super::placement::goals::Placement;
 use super::schedule::{START_HEADER, Schedule, TIMES_HEADER};
 use super::status::{HOLDERS_MAX, Status};
@@ -170,9 +170,7 @@ impl Spec {
             copies: options.copies.get() as u8,
             attempts: options.attempts.get() as u32,
             backoff_ms: options.backoff.get().as_millis() as u64,
-            ttl_ms: options
-                .ttl
-                .map_or(NO_TTL_MS, |ttl| ttl.get().as_millis() as u64),
+            ttl_ms: options.ttl.get().as_millis() as u64,
             extras: options.deadline.map_or(Extras::None, |time| {
                 Extras::DeadlineMs(time.get().as_millis() as u64)
             }),
@@ -489,6 +487,4 @@ pub(super) fn shorten(text: &str) -> String {
 /// Answers between nodes have no field for the job that blocks a serial key. So the progress of a waiting job carries
 /// this prefix, followed by the id of the blocking job.
 pub(super) const WAITS_FOR: &str = "waits for job ";
-/// A thousand years. Nodes of release 0.6 need a TTL in each record, and can still show this one as a date.
-const NO_TTL_MS: u64 = 365_000 * DAY_MS;
 const TEXT_BYTES_MAX: usize = 2_048;

@@ -192,7 +192,7 @@ async fn job_without_a_worker_expires() {
     let node = alone().await;
     let session = session(&node);
     let options = JobOptions {
-        ttl: Some(Time::of_ms::<1>()),
+        ttl: Time::of_ms::<1>(),
         ..JobOptions::default()
     };
     let id = try_submit(&session, "work", "", &options).await.unwrap().id;

@@ -4,8 +4,11 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use tidings::Headers;
-use tidings::config::Count;
+use tidings::config::{Count, Time};
 use tidings::jobs::{Job, JobOptions, SubmitOptions};
+
+/// A TTL or a deadline that a client names.
+pub(crate) type Lifetime = Time<1, { 30 * 86_400_000 }>;
 
 const KEY: &str = "Tidings-Key";
 const KEY_IS_NEW: &str = "Tidings-Key-Is-New";
@@ -56,7 +59,7 @@ pub(crate) fn read(headers: &Headers) -> Result<SubmitOptions, String> {
         copies: count(headers, COPIES)?.unwrap_or(default.copies),
         attempts: count(headers, ATTEMPTS)?.unwrap_or(default.attempts),
         backoff: parse(headers, BACKOFF)?.unwrap_or(default.backoff),
-        ttl: parse(headers, TTL)?,
+        ttl: parse(headers, TTL)?.map_or(default.ttl, widen),
         deadline: parse(headers, DEADLINE)?,
     });
     options.is_key_new = parse(headers, KEY_IS_NEW)?.unwrap_or_default();
@@ -65,6 +68,13 @@ pub(crate) fn read(headers: &Headers) -> Result<SubmitOptions, String> {
     // something else.
     options.parent = parse(headers, PARENT).unwrap_or_default();
     Ok(options)
+}
+
+/// Converts a client's TTL to the library's, which can also be endless.
+pub(crate) fn widen<const MAX: u64>(ttl: Lifetime) -> Time<1, MAX> {
+    ttl.get()
+        .try_into()
+        .expect("the library allows longer TTLs")
 }
 
 /// Adds the value of the header [`TRACEBACK`] to a job. A header has one line, so the text may be a JSON string.

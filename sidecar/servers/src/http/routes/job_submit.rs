@@ -20,6 +20,7 @@ use super::publish::{check_unreserved, message_headers};
 use crate::api::{JobConfirmation, JobDetails};
 use crate::common::caller::Caller;
 use crate::common::job_options;
+use crate::common::job_options::{Lifetime, widen};
 use crate::common::job_receipt;
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 use crate::common::route::Route;
@@ -30,7 +31,6 @@ use crate::http::server::Connection;
 use crate::http::state::HttpState;
 use crate::operations::jobs::RequestWait;
 
-type Lifetime = Time<1, { 30 * DAY_MS }>;
 type Parameters = BTreeMap<String, String>;
 
 /// Whether the jobs of a route must have a time or a serial key.
@@ -258,7 +258,7 @@ impl SubmitQuery {
             copies: self.copies.unwrap_or(of_headers.copies),
             attempts: self.attempts.unwrap_or(of_headers.attempts),
             backoff: self.backoff.unwrap_or(of_headers.backoff),
-            ttl: self.ttl.or(of_headers.ttl),
+            ttl: self.ttl.map_or(of_headers.ttl, widen),
             deadline: self.deadline.or(of_headers.deadline),
         }
     }
