@@ -71,7 +71,14 @@ impl Node {
                 let addrs = search.addrs_of(seed);
                 addrs.is_ok_and(|addrs| addrs.is_empty() || addrs.iter().any(answers))
             };
-            seeds.is_empty() || 2 * seeds.iter().filter(is_reached).count() > seeds.len()
+            // As with voters, a tie goes to one side only. A node that is alone may be cut off.
+            let wins_tie = nodes.len() > 1
+                && seeds
+                    .iter()
+                    .min_by_key(|seed| seed.as_str())
+                    .is_some_and(|seed| is_reached(&seed));
+            seeds.is_empty()
+                || 2 * seeds.iter().filter(is_reached).count() + usize::from(wins_tie) > seeds.len()
         };
         // A cluster that is being upgraded has no voters yet, and may have lost its seeds long ago.
         self.spawn(task.run(inputs, move |is_upgrade| {

@@ -8,7 +8,6 @@ use tidings::{MemberId, Metadata, Pattern, Scope, Topic};
 use crate::journal::absences::{Absences, Run};
 use crate::journal::event::{Phase, SessionNumber, TraceEvent};
 use crate::journal::job_event::JobTruth;
-use crate::plan::SEEDS;
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{Reach, RequestResult};
 
@@ -281,10 +280,10 @@ impl GroundTruth {
         }
     }
 
-    /// Returns whether a side of a partition may have taken itself for a new cluster. That needs all seeds on it, and
-    /// none of them may remember the voters.
+    /// Returns whether a side of a partition may have taken itself for a new cluster. That needs the first seed and
+    /// another node, neither of which remembers the voters.
     pub fn may_have_two_majorities(&self) -> bool {
-        (0..SEEDS).all(|seed| self.lost_votes.contains(&seed))
+        self.lost_votes.contains(&0) && self.lost_votes.len() > 1
     }
 
     /// Applies an event.

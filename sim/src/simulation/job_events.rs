@@ -191,8 +191,7 @@ impl Simulation {
 
     fn ending_deadline(&self) -> Instant {
         let plan = &self.env.plan;
-        let wait_for_agents = SERIAL_WAIT * u32::from(plan.has_resuming_workers());
-        Instant::now() + plan.job_hold() + plan.clock_skew() + wait_for_agents + ENDING_MAX
+        Instant::now() + plan.job_hold() + plan.clock_skew() + SERIAL_WAIT + ENDING_MAX
     }
 
     /// Lets all jobs end, and then lets every node describe each of them.
