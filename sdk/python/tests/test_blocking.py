@@ -1,6 +1,15 @@
+import _thread
 import asyncio
+import contextlib
+import functools
+import gc
+import inspect
+import itertools
 import queue
+import signal
 import sys
+import time
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -164,12 +173,88 @@ def test_blocking_holder_reads_its_topic_until_it_loses_the_claim(tmp_path, monk
             pass
 
 
-def test_interrupted_call_does_not_leak_its_claim(agent, monkeypatch):
-    def interrupted_too_late(call):
-        call._outcome.get()
-        raise KeyboardInterrupt
+class Interruption(Exception):
+    pass
 
-    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(tidings.blocking._loop._Call, "wait", interrupted_too_late)
-        agent.claim("desk", ttl=3600)
-    agent.claim("desk", timeout=PATIENCE).release()
+
+class SignalsWhenDropped:
+    __del__ = staticmethod(functools.partial(_thread.interrupt_main, signal.SIGUSR1))
+
+
+def interruptions(work):
+    """Runs `work` once for each point at which Python handles signals, and yields the exception that it raises there.
+
+    The exception has the frames in its traceback, so their objects stay alive.
+    """
+
+    def handle(*_):
+        nonlocal points_left
+        points_left -= 1
+        if points_left == 0:
+            raise Interruption
+        # A signal from within the handler would be handled there.
+        return SignalsWhenDropped() if points_left > 0 else None
+
+    previous = signal.signal(signal.SIGUSR1, handle)
+    try:
+        for point in itertools.count(1):
+            points_left = point
+            try:
+                SignalsWhenDropped()
+                work()
+                has_passed_all_points, points_left = points_left > 0, 0
+            except Interruption as interruption:
+                yield interruption
+                continue
+            if has_passed_all_points:
+                assert point > 10
+                return
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+def test_block_leaks_nothing_wherever_it_is_interrupted(agent):
+    def claim():
+        with agent.claim("desk") as held:
+            assert held.fence
+
+    def claim_with_options():
+        with agent.claim("desk", **{"reason": "unpacked"}):
+            pass
+
+    def join():
+        with agent.join("desk"):
+            pass
+
+    def watch():
+        with agent.watch("desk"):
+            pass
+
+    def stream():
+        with agent.stream(name="desk"):
+            pass
+
+    def connect():
+        with tidings.blocking.connect(name="bob") as other:
+            other.join("desk", wait_for_all=False)
+
+    def leaks():
+        watches = [it for it in [*agent._inner._connection.observers] if isinstance(it, tidings.Watch)]
+        return agent.members("desk") or agent.members("$TIDINGS.line.>") or watches
+
+    for work in (claim, claim_with_options, join, watch, stream, connect):
+        for interruption in interruptions(work):
+            deadline = time.monotonic() + PATIENCE
+            while leaks():
+                assert time.monotonic() < deadline, "".join(traceback.format_exception(interruption))
+
+
+def test_claim_outside_a_with_statement_lasts_until_its_release(agent):
+    agent.claim("dropped")
+    inspect.getmembers(agent.claim("inspected"))
+    agent.claim("entered").__enter__()
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(agent.claim("stacked"))
+        gc.collect()
+        assert len(agent.claims()) == 4
+    assert len(agent.claims()) == 3

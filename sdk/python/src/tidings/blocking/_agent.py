@@ -19,7 +19,7 @@ from .._threads import run_into
 from ._jobs import Job, JobHandle, SubmittedJob, Worker, in_thread
 from ._loop import Loop
 from ._messages import Claim, Message, StreamReader, StreamWriter, Subscription, Watch
-from ._wrapper import Closing, blocking, checked_handler, returning, with_threaded_handler
+from ._wrapper import Closing, blocking, checked_handler, exit_on, returning, with_threaded_handler
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -68,9 +68,9 @@ class Agent(Closing):
     revoke = blocking(tidings.Agent.revoke)
     flush = blocking(tidings.Agent.flush)
 
-    def __init__(self, open_agent: Callable[[], Awaitable[tidings.Agent]]) -> None:
+    def __init__(self, inner: tidings.Agent, open_agent: Callable[[], Awaitable[tidings.Agent]]) -> None:
+        super().__init__(inner, self._leave)
         self._open_agent = open_agent
-        super().__init__(Loop.current().run(open_agent))
         _open_agents.add(self)
 
     @property
@@ -120,9 +120,9 @@ class Agent(Closing):
         if not self._loop.is_inherited:
             self._run(lambda agent: agent.close(timeout=timeout))
 
-    def __exit__(self, *error: object) -> None:
+    def _leave(self, *error: object) -> None:
         _open_agents.discard(self)
-        super().__exit__(*error)
+        exit_on(self._loop, self._inner, *error)
 
     def _run(self, call: Callable[[Any], Awaitable[T]]) -> T:
         self._connect_after_fork()
@@ -157,7 +157,12 @@ def _blocking_connect(open_agent: Callable[P, Awaitable[tidings.Agent]]) -> Call
         """Connects to a node, with the arguments of `tidings.connect`. Use it with `with`, or keep the agent."""
         if callable(token := options.get("token")):
             options["token"] = _TokenInThread(checked_handler(token))
-        return Agent(functools.partial(open_agent, *arguments, **with_threaded_handler(options)))
+        opening = functools.partial(open_agent, *arguments, **with_threaded_handler(options))
+
+        async def open_and_wrap() -> Agent:
+            return Agent(await opening(), opening)
+
+        return Loop.current().run(open_and_wrap)
 
     return connect
 

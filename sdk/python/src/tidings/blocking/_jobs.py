@@ -84,6 +84,7 @@ class Worker(Wrapper[tidings.Worker]):
     def __init__(self, inner: tidings.Worker, handler: Callable[[Job], object]) -> None:
         super().__init__(inner)
         self.handler = handler
+        self._cleanup = inner.stop
 
     def ready(self, *, timeout: float | None = None) -> Self:
         """Waits until the node has accepted the worker, and raises its refusal."""

@@ -1,6 +1,7 @@
 """The event loop that all blocking agents of a process share."""
 
 import asyncio
+import contextlib
 import contextvars
 import os
 import queue
@@ -8,13 +9,16 @@ import selectors
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
-from .._claims import Claim
-from ..errors import InvalidError
+from ..errors import InvalidError, TidingsError
+from ._blocks import Blocks, Cleanup
 from ._greenlets import confine_to_this_greenlet
 
 T = TypeVar("T")
+
+POLL_SECONDS = 0.5
+"""How soon an interrupted `with` statement is cleaned up if the program makes no further call."""
 
 _loops: dict[int, "Loop"] = {}
 """The loops by process id. A child keeps its parent's loop, whose cleanup would disturb their shared selector."""
@@ -44,36 +48,55 @@ class _Call(Generic[T]):
     """A call for which a thread waits. It takes much less time than `run_coroutine_threadsafe`."""
 
     def __init__(self, function: Callable[[], Awaitable[T]]) -> None:
-        self.has_ended = False
-        self.result: T | None = None
+        self.has_failed = False
+        self._task: asyncio.Task[None] | None = None
+        self._result: T | None = None
         self._function = function
         self._context = contextvars.copy_context()
         self._outcome: queue.SimpleQueue[tuple[T] | BaseException] = queue.SimpleQueue()
 
-    def begin(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.task = loop.create_task(self._perform(), context=self._context)
+    def begin(self, loop: "Loop") -> None:
+        self._task = loop.events.create_task(self._perform(), context=self._context)
+
+    def cancel(self, loop: "Loop") -> None:
+        """Also ends a claim or the like that the call has got, because its caller never will."""
+
+        def discard_result(_: object) -> None:
+            if cleanup := getattr(self._result, "_cleanup", None):
+                loop.clean_up(cleanup)
+
+        if self._task:
+            self._task.cancel()
+            self._task.add_done_callback(discard_result)
+        else:
+            discard_result(None)
 
     def wait(self) -> T:
         outcome = self._outcome.get()
-        self.has_ended = True
         if isinstance(outcome, BaseException):
+            self.has_failed = True
             raise outcome
         return outcome[0]
 
     async def _perform(self) -> None:
         try:
-            self.result = result = await self._function()
+            self._result = result = await self._function()
             self._outcome.put((result,))
         except BaseException as error:
             self._outcome.put(error)
+        finally:
+            # Freeing a task runs Python code, which would swallow a Ctrl-C in the caller's thread.
+            self._task = None
 
 
 class Loop:
     def __init__(self) -> None:
         self.events = asyncio.SelectorEventLoop(_new_selector())
         self.connecting = threading.Lock()
-        self._calls: deque[_Call[Any]] = deque()
-        """The calls that have not begun: at most one for each thread."""
+        self.blocks = Blocks()
+        self._requests: deque[Callable[[Loop], None]] = deque()
+        """The beginnings and cancellations of calls, in their order. Each thread makes one call at a time."""
+        self._cleanups: set[asyncio.Task[None]] = set()
         self._is_awake = False
         self._process = os.getpid()
         self._thread = threading.Thread(target=self._run_forever, name="tidings", daemon=True)
@@ -101,31 +124,45 @@ class Loop:
         if threading.get_ident() == self._thread.ident:
             raise InvalidError("a blocking call cannot be made from a callback of the connection")
         pending = _Call(call)
-        self._calls.append(pending)
+        # Signals are handled at the start of a Python function, in loops, and after a call of C code. From here to the
+        # program, the result passes none of those outside this `try`.
         try:
+            self._requests.append(pending.begin)
             if not self._is_awake:  # Concurrent callers share one wake-up.
                 self._is_awake = True
-                self.events.call_soon_threadsafe(self._begin_calls)
+                self.events.call_soon_threadsafe(self._serve)
             return pending.wait()
-        finally:
-            if not pending.has_ended:
-                self.events.call_soon_threadsafe(self._cancel, pending)
+        except BaseException:
+            if not pending.has_failed:
+                self._requests.append(pending.cancel)
+                self.events.call_soon_threadsafe(self._serve)
+            raise
+
+    def clean_up(self, cleanup: Cleanup) -> None:
+        async def perform() -> None:
+            with contextlib.suppress(TidingsError):
+                await cleanup()
+
+        task = self.events.create_task(perform())
+        self._cleanups.add(task)
+        task.add_done_callback(self._cleanups.discard)
 
     def _run_forever(self) -> None:
         confine_to_this_greenlet(self.events)
+        self.events.call_soon(self._poll)
         self.events.run_forever()
 
-    def _begin_calls(self) -> None:
+    def _poll(self) -> None:
+        self.events.call_later(POLL_SECONDS, self._poll)
+        self._serve()
+
+    def _serve(self) -> None:
         self._is_awake = False
-        while self._calls:
-            self._calls.popleft().begin(self.events)
-
-    def _cancel(self, call: _Call[Any]) -> None:
-        self._begin_calls()
-        call.task.cancel()
-        call.task.add_done_callback(lambda _: self._discard(call.result))
-
-    def _discard(self, result: object) -> None:
-        """Ends a claim that was granted just before its caller was interrupted, because nobody else can."""
-        if isinstance(claim := getattr(result, "_inner", None), Claim):
-            claim._leave()
+        while True:
+            # A call must not overtake the end of an earlier block of its thread.
+            request = self._requests.popleft() if self._requests else None
+            for cleanup in self.blocks.take_ended():
+                self.clean_up(cleanup)
+            if not request:
+                return
+            request(self)

@@ -4,10 +4,12 @@ import asyncio
 import functools
 import inspect
 import operator
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 from .. import errors
+from ._blocks import Exit, WatchedExit, awaits_manager
 from ._loop import Loop
 
 P = ParamSpec("P")
@@ -34,13 +36,23 @@ class Wrapper(Generic[Inner]):
         return self._loop.run(lambda: call(self._inner))
 
 
-class Closing(Wrapper[Any]):
+class Closing(Wrapper[Any], WatchedExit):
+    """A context manager that is closed however its `with` statement ends. Create it on the event loop."""
+
+    def __init__(self, inner: Any, leave: Exit | None = None) -> None:
+        super().__init__(inner)
+        # These do not refer to the wrapper, so that dropping it frees the asynchronous object.
+        self._exit = leave or functools.partial(exit_on, self._loop, inner)
+        self._cleanup = functools.partial(inner.__aexit__, asyncio.CancelledError, asyncio.CancelledError(), None)
+        self.__pos__ = self._loop.blocks.watch(self._exit, self._cleanup)
+
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *error: object) -> None:
-        if not self._loop.is_inherited:
-            self._run(lambda inner: inner.__aexit__(*error))
+
+def exit_on(loop: Loop, inner: Any, *error: object) -> None:
+    if not loop.is_inherited:
+        loop.run(lambda: inner.__aexit__(*error))
 
 
 class Reader(Wrapper[Any], Generic[T]):
@@ -83,12 +95,18 @@ def returning(
     wrap: Callable[[Any], T], method: Callable[Concatenate[Any, P], object]
 ) -> Callable[Concatenate[Any, P], T]:
     """Like `blocking`, for a method whose result needs a wrapper too."""
+    makes_manager = isinstance(wrap, type) and issubclass(wrap, Closing)
 
     @functools.wraps(method)
     def call(self: Wrapper[Any], /, *arguments: P.args, **options: P.kwargs) -> T:
+        is_for_with = makes_manager and awaits_manager(sys._getframe().f_back)
+
         async def perform(inner: object) -> T:
             result = getattr(inner, method.__name__)(*arguments, **with_threaded_handler(options))
-            return wrap(await result if inspect.isawaitable(result) else result)
+            wrapped = wrap(await result if inspect.isawaitable(result) else result)
+            if is_for_with:
+                self._loop.blocks.expected.add(cast(Closing, wrapped)._cleanup)
+            return wrapped
 
         return self._run(perform)
 
