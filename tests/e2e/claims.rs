@@ -223,6 +223,32 @@ async fn upgrade_from_the_previous_release_deposes_no_leader() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn claim_leaves_a_holder_whose_machine_has_vanished() -> Result<()> {
+    let cluster = Cluster::up(3)?;
+    let node = cluster.node(1)?;
+    let mut vanishing = Vec::new();
+    for topic in ["idle", "busy"] {
+        let mut command = Command::new("nsenter");
+        command
+            .arg(format!("--net=/run/netns/{}", cluster.node(2)?.ns))
+            .arg(binary())
+            .args(["claim", topic, "--server", &node.client]);
+        let mut holder = Program::start(command)?;
+        holder.wait_for_output("holding").await?;
+        vanishing.push((holder, Claim::at(&cluster, 1, topic).await?));
+    }
+    cluster.partition(&["n2"])?;
+    // This is more than TCP sends without an acknowledgement, as if the holder had stopped reading.
+    let publisher = node.connect().await?;
+    publisher.publish("busy", vec![0; 500_000].into()).await?;
+    for (mut holder, mut standby) in vanishing {
+        holder.wait_for_output("lost").await?;
+        standby.held().await?;
+    }
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn claim_passes_to_a_node_of_the_previous_release() -> Result<()> {
     let cluster = Cluster::up(3)?;
     cluster.stop("n3")?;

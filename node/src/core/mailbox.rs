@@ -16,6 +16,7 @@ mod state;
 pub(crate) mod wake_ups;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -111,6 +112,8 @@ pub(crate) struct Mailbox {
     state: Mutex<State>,
     /// Wakes publishers that wait for room.
     room: Notify,
+    /// Whether the session stays when the policy would cut it off.
+    survives_overflow: AtomicBool,
 }
 
 impl Mailbox {
@@ -120,12 +123,17 @@ impl Mailbox {
             config,
             state: Mutex::new(State::new(budget)),
             room: Notify::new(),
+            survives_overflow: AtomicBool::new(false),
         }
     }
 
     /// Makes the mailbox overflow instead of asking publishers to wait.
     pub(crate) fn disable_backpressure(&self) {
         self.state.lock().may_slow_publishers = false;
+    }
+
+    pub(crate) fn set_survives_overflow(&self, survives: bool) {
+        self.survives_overflow.store(survives, Relaxed);
     }
 
     /// Puts a message in, or applies the overflow policy. `siblings` is the number of other mailboxes
@@ -147,6 +155,9 @@ impl Mailbox {
             let overflow = match self.config.overflow {
                 // A new subscriber has had no time to read, and would be cut off each time.
                 Overflow::Disconnect if source == PublisherId::KEPT => Overflow::DropNewest,
+                Overflow::Disconnect if self.survives_overflow.load(Relaxed) => {
+                    Overflow::DropNewest
+                }
                 overflow => overflow,
             };
             match overflow {

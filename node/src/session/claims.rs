@@ -131,6 +131,12 @@ impl Session {
     pub fn renew_claims(&self) {
         self.state.node.claims.renew(self.state.id.number());
     }
+
+    /// Makes a full mailbox drop new messages instead of ending the session, and so its claims. The inbox
+    /// reports them as [missed](crate::Delivery::Missed).
+    pub fn set_survives_overflow(&self, survives: bool) {
+        self.state.mailbox.set_survives_overflow(survives);
+    }
 }
 
 impl Claim {

@@ -2,7 +2,7 @@
 //!
 //! The kernel answers, so no process can claim another user. Only Linux can tell.
 
-mod sock_diag;
+pub(crate) mod sock_diag;
 
 use std::net::SocketAddr;
 use std::{fmt, io};

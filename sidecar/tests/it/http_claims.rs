@@ -21,7 +21,7 @@ async fn claim(script: &Script, query: &str) -> (Events, String) {
 }
 
 /// Moves the clock in steps, so that the node does not appear to be frozen.
-async fn skip_seconds(seconds: u64) {
+pub(crate) async fn skip_seconds(seconds: u64) {
     for _ in 0..seconds {
         pause();
         advance(Duration::from_secs(1)).await;
@@ -70,6 +70,16 @@ async fn holder_must_renew_and_a_standby_need_not() {
     assert_eq!(holder.expect("lost").await["code"], "expired");
     standby.expect("held").await;
     assert_matches!(script.post(&renew, "").await.0, 404 | 409);
+}
+
+#[tokio::test]
+async fn holder_without_a_ttl_need_not_renew() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    let (mut holder, renew) = claim(&script, "").await;
+    holder.expect("held").await;
+    skip_seconds(20).await;
+    assert_eq!(script.post(&renew, "").await.1["held"], true);
 }
 
 #[tokio::test]

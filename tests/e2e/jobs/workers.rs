@@ -59,7 +59,7 @@ async fn only_the_jobs_that_crash_their_worker_fail() -> Result<()> {
 async fn job_leaves_a_worker_whose_machine_has_vanished() -> Result<()> {
     let cluster = Cluster::with_config(3, "gateway.ping_interval = '2s'")?;
     let machine = cluster.node(2)?;
-    // A node that vanishes too would cause an INFO, and TCP needs a quarter of an hour if output waits.
+    // A node that vanishes too would cause an INFO, which the second worker would leave unacknowledged.
     cluster.stop("n2")?;
     cluster.wait_agreed(&[1, 3]).await?;
     let agent = Agent::connect(&cluster, &[1]).await?;

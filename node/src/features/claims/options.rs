@@ -21,7 +21,8 @@ pub struct ClaimOptions {
     /// Whether to wait as a standby if the claim is taken. Default true.
     pub waits: bool,
     /// Whether the session has to [renew](crate::Session::renew_claims) the claim within each `ttl`.
-    /// Default false: the node renews it for as long as this process runs.
+    /// Default false: the node renews it for as long as this process runs. A gateway sets this if its
+    /// client has chosen a `ttl`.
     pub needs_renewal: bool,
     /// The [tag](crate::SubscribeOptions::tag) of the holder's subscription.
     pub tag: u64,

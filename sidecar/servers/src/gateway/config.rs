@@ -27,7 +27,7 @@ pub struct GatewayConfig {
     /// tokens, an interval above 12 s is shortened to a tenth, but not to less than 12 s.
     pub ping_interval: Time<10, 86_400_000>,
     /// The number of unanswered PINGs after which the gateway closes the connection, unless the
-    /// client works on a job. Default 2, from 1 to 100.
+    /// client works on a job or has a claim without a TTL. Default 2, from 1 to 100.
     pub pings_out_max: Count<1, 100>,
     /// The maximum time from a client's connecting to
     /// its CONNECT. Default 5 s, from 10 ms to 10 min.

@@ -35,6 +35,10 @@ const BULK_READERS: usize = 256;
 /// How long a connection waits before it checks again whether the node has memory to spare.
 const MEMORY_RETRY: Duration = Duration::from_millis(50);
 
+/// How long the machine of a silent claimant may leave TCP unanswered. A claimant that is not blocked gives
+/// up after half of this time, and its successor waits for another TTL.
+const CLAIMANT_SILENCE_MAX: Duration = Duration::from_secs(10);
+
 /// Serves one client, once it is accepted, until it disconnects, is refused, or the node stops.
 pub(super) async fn run(
     context: Arc<GatewayContext>,
@@ -149,6 +153,8 @@ struct Connection {
     /// Whether the client was ever sent a PING.
     was_pinged: bool,
     unanswered_pings: u8,
+    /// Whether TCP watches the machine of a silent claimant.
+    is_claimant_probed: bool,
 }
 
 /// Delays an operation until the client has received the messages that arrived before it.
@@ -194,6 +200,7 @@ impl Connection {
             has_received: true,
             was_pinged: false,
             unanswered_pings: 0,
+            is_claimant_probed: false,
         }
     }
 
@@ -252,15 +259,16 @@ impl Connection {
         record.set_resumes_claims(
             self.client.session.is_resumable() && !self.client.claims.is_empty(),
         );
+        self.client.shield_claims();
         if self.client.must_wait() && self.may_take_deliveries() {
             self.client.claims.hold_back();
         }
         let may_read = self.may_read();
         let is_starved = self.may_take_operations() && !may_read;
-        // A handler may block its client while the result of another job is half written.
+        // A client may block while an operation is half written.
         let is_paused = self.may_take_operations()
             && !self.framed.input.is_empty()
-            && (is_starved || !jobs.owes_result());
+            && (is_starved || !self.may_block());
         self.paused_since = is_paused.then(|| self.paused_since.unwrap_or(now));
         let overdue =
             self.paused_since.unwrap_or(now) + self.registration.config().operation_timeout.get();
@@ -328,7 +336,10 @@ impl Connection {
                 self.client.deliver_stream_events(events, |bytes| record.count_out(bytes));
             }
             ended = kept_writes.next() => self.client.finish_write(*ended),
-            event = claims.next() => self.client.handle_claim_event(event),
+            event = claims.next() => {
+                self.client.handle_claim_event(event);
+                self.probe_silent_claimant();
+            }
             ended = session.disallowed() => self.client.disallow(&ended),
             Some(Ok((reply_to, outcomes))) = assured.join_next() => self.client.send_outcomes(&reply_to, outcomes),
             () = self.registration.record.notified() => if self.registration.take_notification(&mut self.client) {
@@ -449,6 +460,7 @@ impl Connection {
                 self.has_received = true;
                 self.client.jobs.hear();
                 self.client.claims.hear(&self.client.session);
+                self.probe_silent_claimant();
                 self.paused_since = None;
                 if bytes >= self.read_bytes {
                     self.read_bytes *= 2;
@@ -474,21 +486,43 @@ impl Connection {
         self.client.out.free(capacity_max);
     }
 
-    /// Sends a PING to a silent client, or gives up on it. A client that works on a job may be too
-    /// busy to answer, so only its machine has to.
+    /// Whether the client may be too busy to answer for any length of time, so that only its machine has to.
+    /// A user's browser may not, because its TCP usually ends at a proxy, and it may freeze a tab for ever.
+    fn may_block(&self) -> bool {
+        let is_browser = self.client.login.is_some() && self.framed.stream.is_web_socket();
+        self.client.jobs.owes_result() || (self.client.claims.last_with_connection() && !is_browser)
+    }
+
+    /// Has TCP watch the client's machine for as long as the client is silent, and has claims without a TTL.
+    fn probe_silent_claimant(&mut self) {
+        let is_silent = self.client.claims.is_silent();
+        let was_probed = std::mem::replace(&mut self.is_claimant_probed, is_silent);
+        let outcome = match self.framed.stream.tcp_socket() {
+            Some(tcp) if is_silent => keep_alive::renew(tcp, CLAIMANT_SILENCE_MAX),
+            Some(tcp) if was_probed => keep_alive::stop(tcp),
+            _ => return,
+        };
+        outcome.unwrap_or_else(|error| debug!(%error, "cannot set up TCP keep-alive"));
+    }
+
+    /// Sends a PING to a silent client, or gives up on it unless it [may block](Self::may_block).
     fn check_silence(&mut self) -> Result<(), CloseReason> {
         // Otherwise the client would hold the memory of a
         // burst or a large payload until it disconnects.
         self.free_buffers(usize::MAX);
         self.read_bytes = READ_BYTES.0;
+        self.probe_silent_claimant();
         let config = self.registration.config();
-        let jobs = &self.client.jobs;
-        if let Some(tcp) = self.framed.stream.tcp_socket().filter(|_| jobs.is_used()) {
-            let renewed =
-                keep_alive::renew(tcp, self.ping_timer.period(), config.pings_out_max.get());
+        if let Some(tcp) = self.framed.stream.tcp_socket()
+            && self.client.jobs.is_used()
+            && !self.is_claimant_probed
+        {
+            // The machine gets as long to answer as a client gets for its PINGs.
+            let limit = self.ping_timer.period() * (config.pings_out_max.get() as u32 + 1);
+            let renewed = keep_alive::renew(tcp, limit);
             renewed.unwrap_or_else(|error| debug!(%error, "cannot set up TCP keep-alive"));
         }
-        if jobs.owes_result() {
+        if self.may_block() {
             self.unanswered_pings = 0;
             return Ok(());
         }

@@ -3,17 +3,20 @@
 use std::io;
 use std::net::SocketAddr;
 
-pub(super) struct Socket {
+pub(crate) struct Socket {
     pub(super) uid: u32,
     /// Whether a process still has the socket.
     pub(super) is_open: bool,
     pub(super) is_listening: bool,
+    /// How many retransmissions or probes in a row the other machine has not answered.
+    #[cfg(target_os = "linux")]
+    pub(crate) unanswered: u8,
 }
 
 /// Finds the socket at `addr` that is connected to `peer`, or else the one that listens at `addr`.
 /// The kernel looks it up as it does for a packet, so the time does not depend on the number of sockets.
 #[cfg(target_os = "linux")]
-pub(super) fn find(addr: SocketAddr, peer: Option<SocketAddr>) -> io::Result<Option<Socket>> {
+pub(crate) fn find(addr: SocketAddr, peer: Option<SocketAddr>) -> io::Result<Option<Socket>> {
     use std::net::IpAddr;
 
     use rustix::io::Errno;
@@ -59,6 +62,7 @@ pub(super) fn find(addr: SocketAddr, peer: Option<SocketAddr>) -> io::Result<Opt
             uid: word(80),
             is_open: word(84) != 0,
             is_listening: answer[17] == TCP_LISTEN,
+            unanswered: answer[19],
         }));
     }
     match word(16).cast_signed().wrapping_neg() {
@@ -98,6 +102,6 @@ fn ask(request: &[u8]) -> io::Result<[u8; 88]> {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn find(_: SocketAddr, _: Option<SocketAddr>) -> io::Result<Option<Socket>> {
+pub(crate) fn find(_: SocketAddr, _: Option<SocketAddr>) -> io::Result<Option<Socket>> {
     Err(io::ErrorKind::Unsupported.into())
 }

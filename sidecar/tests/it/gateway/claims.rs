@@ -1,6 +1,7 @@
 //! Claims, and reading a kept message.
 
 use super::*;
+use crate::http_claims::skip_seconds;
 
 /// Reads the next notice, and answers no PING.
 async fn notice(client: &mut Client) -> Value {
@@ -31,6 +32,44 @@ async fn silent_holder_loses_its_claim_and_a_closed_connection_releases_it() {
     standby.expect(&["MSG planner 1 2", "hi"]).await;
     drop(standby);
     assert_eq!(notice(&mut silent).await["event"], "held");
+}
+
+#[tokio::test]
+async fn blocked_holder_without_a_ttl_keeps_its_connection_and_its_claim() {
+    let mut config = Config::default();
+    config.gateway.ping_interval = Time::of_ms::<3_000>();
+    config.gateway.operation_timeout = Time::of_ms::<3_000>();
+    config.gateway.mailbox.messages_max = Count::of::<10>();
+    let gateway = start_with(config).await;
+    let mut holder = gateway.client(QUIET).await;
+    holder
+        .send("SUB $TIDINGS.gaps g\r\nSUB $TIDINGS.claim.planner 1\r\n")
+        .await;
+    assert_eq!(notice(&mut holder).await["event"], "held");
+    holder
+        .send("SUB $TIDINGS.claim.ttl=5s.other 2\r\nPUB half 2\r\nh")
+        .await;
+    assert_eq!(notice(&mut holder).await["event"], "held");
+    let (rival, _inbox) = gateway.node.session(SessionOptions::default()).unwrap();
+    let message = Message::new("planner".parse().unwrap(), "x");
+    for _ in 0..100 {
+        rival.broadcast(message.clone()).unwrap();
+    }
+    skip_seconds(20).await;
+
+    holder.send("i\r\nPING\r\n").await;
+    let mut lines = vec![holder.line().await];
+    while !lines.contains(&"PONG".into()) {
+        lines.push(holder.line().await);
+    }
+    assert!(lines.concat().contains(r#""event":"missed""#), "{lines:?}");
+    let notices = lines
+        .iter()
+        .filter_map(|line| line.strip_prefix("MSG $TIDINGS.claim "));
+    assert!(notices.map(|rest| &rest[..1]).eq(["2"]), "{lines:?}");
+    drop(holder);
+    let following = timeout(DEADLINE, rival.claim(&message.topic)).await;
+    assert!(following.unwrap().is_ok());
 }
 
 #[tokio::test]

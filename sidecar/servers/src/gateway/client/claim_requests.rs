@@ -24,7 +24,6 @@ impl Client {
         };
         self.last_tag += 1;
         options.tag = self.last_tag;
-        options.needs_renewal = true;
         match self.session.stand_by(&topic, options.clone()) {
             Ok(claim) => self.claims.add(
                 sid,
@@ -59,6 +58,12 @@ impl Client {
         (!self.is_suspended()).then_some(elapsed)
     }
 
+    /// Lets a blocked holder lose messages instead of its claims, if it can be told of that loss.
+    pub(in crate::gateway) fn shield_claims(&self) {
+        self.session
+            .set_survives_overflow(self.claims.last_with_connection() && self.gaps.is_some());
+    }
+
     /// Keeps the claims while the node works through a long input, behind which a PING may wait.
     pub(in crate::gateway) fn extend_claims(&mut self) {
         self.claims.hold_back();
@@ -81,7 +86,10 @@ impl Client {
     fn write_claim_event(&mut self, event: ClaimEvent) {
         match event {
             ClaimEvent::Changed(sid, tag) => self.report_claim(sid, tag),
+            // A client that reads nothing must not make its output grow.
+            ClaimEvent::PingDue if self.claims.is_silent() && !self.out.is_empty() => {}
             ClaimEvent::PingDue => self.out.extend_from_slice(b"PING\r\n"),
+            ClaimEvent::StillSilent => {}
             ClaimEvent::RenewalDue => {
                 if let Some((elapsed, sid)) = self.confirm_claims().zip(self.claims.any_sid()) {
                     self.notify(
@@ -158,7 +166,8 @@ fn parse(request: &str, queue: Option<&str>) -> anyhow::Result<(Topic, ClaimOpti
         match setting.split_once('=') {
             // A dot ends the settings, so `ttl=1.5s` must not pass for one second.
             Some(("ttl", value)) if value.ends_with(char::is_alphabetic) => {
-                options.ttl = value.parse().context("ttl")?
+                options.ttl = value.parse().context("ttl")?;
+                options.needs_renewal = true;
             }
             Some(("ttl", _)) => bail!("ttl: give a whole number and a unit, such as 1500ms"),
             Some(("min_nodes", value)) => {

@@ -1,4 +1,5 @@
-//! The claims of a client. Any input renews them, and a quiet client gets a PING in time.
+//! The claims of a client. Any input renews those with a TTL, and a quiet client gets a PING in time.
+//! The node itself renews the others, for as long as the connection stands.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -16,6 +17,9 @@ use tokio::time::{Instant, Sleep, sleep};
 /// A subscription to this prefix, optional settings and a topic claims that topic.
 pub(super) const CLAIM_PREFIX: &str = "$TIDINGS.claim.";
 
+/// A silent client gets further PINGs, so that a proxy keeps its connection, and notices if its machine is gone.
+const INTERVALS_PER_PING: u32 = 8;
+
 /// Takes no memory while the client has no claim. The session bounds their number.
 #[derive(Default)]
 pub(crate) struct ClientClaims(Option<Box<Open>>);
@@ -27,7 +31,10 @@ struct Open {
     /// A part of the shortest TTL.
     interval: Duration,
     timer: Pin<Box<Sleep>>,
-    is_pinged: bool,
+    /// How often the interval has passed since the client's last input.
+    silent_intervals: u32,
+    /// The number of claims for which the client has set no TTL.
+    without_ttl: usize,
     is_held_back: bool,
     confirmed_at: Instant,
 }
@@ -43,6 +50,8 @@ pub(crate) enum ClaimEvent {
     /// The claim with this `sid` and tag has changed.
     Changed(Box<str>, u64),
     PingDue,
+    /// The client [is silent](ClientClaims::is_silent), and another interval has passed.
+    StillSilent,
     RenewalDue,
 }
 
@@ -63,8 +72,15 @@ impl ClientClaims {
             open.timer.as_mut().reset(Instant::now() + open.interval);
             if std::mem::take(&mut open.is_held_back) {
                 return Poll::Ready(ClaimEvent::RenewalDue);
-            } else if !std::mem::replace(&mut open.is_pinged, true) {
-                return Poll::Ready(ClaimEvent::PingDue);
+            }
+            open.silent_intervals = open.silent_intervals.saturating_add(1);
+            match (open.silent_intervals, open.without_ttl) {
+                (1, _) => return Poll::Ready(ClaimEvent::PingDue),
+                (_, 0) => {}
+                (count, _) if count % INTERVALS_PER_PING == 0 => {
+                    return Poll::Ready(ClaimEvent::PingDue);
+                }
+                _ => return Poll::Ready(ClaimEvent::StillSilent),
             }
         }
         Poll::Pending
@@ -74,8 +90,19 @@ impl ClientClaims {
     pub(crate) fn hear(&mut self, session: &Session) {
         if let Some(open) = &mut self.0 {
             session.renew_claims();
-            open.is_pinged = false;
+            open.silent_intervals = 0;
         }
+    }
+
+    /// Whether the client has a claim without a TTL, which only the end of its connection takes away.
+    pub(crate) fn last_with_connection(&self) -> bool {
+        self.0.as_ref().is_some_and(|open| open.without_ttl > 0)
+    }
+
+    /// Whether the client has such a claim, and has left a PING unanswered. It is blocked, or its machine is gone.
+    pub(crate) fn is_silent(&self) -> bool {
+        let is_silent = |open: &Open| open.without_ttl > 0 && open.silent_intervals > 1;
+        self.0.as_deref().is_some_and(is_silent)
     }
 
     /// Notes that the node does not read the client for now. A slow subscriber must not depose it that way.
@@ -122,11 +149,13 @@ impl ClientClaims {
                 changes: FuturesUnordered::new(),
                 interval: ttl,
                 timer: Box::pin(sleep(ttl)),
-                is_pinged: false,
+                silent_intervals: 0,
+                without_ttl: 0,
                 is_held_back: false,
                 confirmed_at: Instant::now(),
             })
         });
+        open.without_ttl += usize::from(!entry.options.needs_renewal);
         open.by_sid.insert(sid.into(), entry);
         open.interval = open.interval.min(ttl / 4);
         open.confirmed_at = Instant::now();
@@ -166,7 +195,9 @@ impl ClientClaims {
 
     /// Takes a claim out. Dropping it releases it.
     pub(super) fn remove(&mut self, sid: &str) -> Option<Claim> {
-        let Entry { claim, .. } = self.0.as_mut()?.by_sid.remove(sid)?;
+        let open = self.0.as_mut()?;
+        let Entry { claim, options, .. } = open.by_sid.remove(sid)?;
+        open.without_ttl -= usize::from(!options.needs_renewal);
         self.0.take_if(|open| open.by_sid.is_empty());
         Some(claim)
     }

@@ -7,24 +7,37 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-/// Gives the machine as long to answer as the gateway gives a client for its PINGs. Once called, this
-/// must be called again after every `ping_interval`.
-pub(crate) fn renew(
-    stream: &TcpStream,
-    ping_interval: Duration,
-    pings_max: usize,
-) -> io::Result<()> {
+/// Gives the machine this long to answer. Once called, this must be called again within half of that time,
+/// until [`stop`].
+pub(crate) fn renew(stream: &TcpStream, limit: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    let limit = (ping_interval * (pings_max as u32 + 1)).max(LIMIT_MIN);
+    let limit = limit.max(LIMIT_MIN);
     let pause = (limit / (PROBES + 1)).min(PAUSE_MAX);
     let probes = TcpKeepalive::new().with_time(pause).with_interval(pause);
     socket.set_tcp_keepalive(&probes.with_retries(PROBES))?;
     // TCP sends no probes while output is unacknowledged, and retransmits for a quarter of an hour.
     // The user timeout shortens that. But it also ends a connection whose receive window stays
-    // closed, as a busy client's window does, so it must be off while output waits to be sent.
+    // closed, as a busy client's window does, so it must be off while the machine answers.
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(has_sent_all(&socket)?.then_some(limit.min(USER_TIMEOUT_MAX)))?;
+    socket.set_tcp_user_timeout(may_be_gone(stream)?.then_some(limit.min(USER_TIMEOUT_MAX)))?;
     Ok(())
+}
+
+pub(crate) fn stop(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(None)?;
+    socket.set_keepalive(false)
+}
+
+#[cfg(target_os = "linux")]
+fn may_be_gone(stream: &TcpStream) -> io::Result<bool> {
+    match crate::unix_user::sock_diag::find(stream.local_addr()?, Some(stream.peer_addr()?)) {
+        // The answer to a single probe may be under way.
+        Ok(Some(socket)) => Ok(socket.unanswered > 1),
+        // A sandbox may forbid the question. The window can be closed only if output waits to be sent.
+        _ => has_sent_all(&SockRef::from(stream)),
+    }
 }
 
 /// With a low-water mark of one byte, a socket is writable only if it has no unsent output.

@@ -73,6 +73,11 @@ impl Stream {
         self.layers.is_none()
     }
 
+    pub(crate) fn is_web_socket(&self) -> bool {
+        let layers = self.layers.as_ref();
+        layers.is_some_and(|layers| layers.codec.is_some())
+    }
+
     pub(crate) fn tcp_socket(&self) -> Option<&TcpStream> {
         match &self.socket {
             Socket::Tcp(stream) => Some(stream),

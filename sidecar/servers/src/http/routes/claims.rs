@@ -1,4 +1,4 @@
-//! Claims over HTTP. A response of server-sent events is the claim, and further requests renew it.
+//! Claims over HTTP. A response of server-sent events is the claim, and further requests renew or check it.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -42,7 +42,8 @@ use crate::http::state::HttpState;
 struct ClaimQuery {
     /// The scope, if it is not your own.
     scope: Option<Scope>,
-    /// The time within which the holder must renew the claim, from 1 s to an hour. Defaults to 5 s.
+    /// The time within which the holder must renew the claim, from 1 s to an hour. Without it, the claim
+    /// lasts as long as the connection.
     ttl: Option<ClaimTtl>,
     /// By default, the claim needs a majority of the cluster's voters. With 1, each side of a partition may have a
     /// holder. A greater number needs the majority, and also so many live nodes.
@@ -69,7 +70,7 @@ struct ReleaseQuery {
 struct ClaimingEvent {
     /// Names this claim in `/v1/claims/{token}/renew`.
     token: String,
-    /// The time within which the holder must renew the claim.
+    /// The time for which a renewal makes the claim safe.
     ttl_ms: u64,
 }
 
@@ -105,8 +106,8 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "Claim a topic",
     )
     .describe(
-        "The response is the claim, and closing its connection releases it. From the event \
-         `held` on, renew the claim within each TTL. A standby need not renew.",
+        "The response is the claim, and closing its connection releases it. With `ttl`, renew the \
+         claim within that time from the event `held` on. A standby need not renew.",
     )
     .query::<ClaimQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
@@ -200,6 +201,9 @@ async fn claim(
         Err(error) => return Ok(refusal(&error)),
     };
     let _open = Arc::clone(&connection).keep_open();
+    if !options.needs_renewal {
+        connection.demand_acknowledgements();
+    }
     let lost = claim.lost().boxed();
     let claim = state
         .claimants
@@ -261,7 +265,7 @@ impl ClaimQuery {
         options.min_nodes = self.min_nodes.unwrap_or(options.min_nodes);
         options.waits = self.wait.unwrap_or(options.waits);
         options.reason = self.reason.clone();
-        options.needs_renewal = true;
+        options.needs_renewal = self.ttl.is_some();
         options
     }
 }
