@@ -41,7 +41,8 @@ use crate::cli::signals::StopSignals;
 /// With a program, the command releases the claim when the program ends, and exits with the program's
 /// code. After a loss, SIGTERM or Ctrl-C, the program and its children get SIGTERM. SIGKILL follows after
 /// --stop-timeout, or at a second signal. After a loss it comes before the TTL has passed, and after 0.1 s if
-/// a node refuses to resume the claim. The program is also killed if this command is killed or frozen.
+/// a node refuses to resume the claim. The program is also killed if this command is killed. If this command is
+/// frozen, the program pauses until the node has confirmed the claim again.
 #[derive(Debug, Args)]
 pub(crate) struct ClaimArgs {
     #[command(flatten)]
@@ -68,14 +69,14 @@ struct Claimant {
     /// How long the program may take to end after SIGTERM. The command keeps the claim meanwhile
     #[arg(long, value_name = "TIME", default_value = "20s")]
     stop_timeout: StopTimeout,
-    /// How long the holder may be silent, 1 s to an hour. A program survives a pause of this command
-    /// or its node for half of this time
-    #[arg(long, value_name = "TIME", default_value = "5s")]
-    ttl: ClaimTtl,
-    /// Hold the claim only while this many nodes reach each other. With a majority of the cluster,
-    /// not even a partition has two holders
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=1_024))]
-    min_nodes: u16,
+    /// Lose the claim if this command or its node is silent for this long, 1 s to an hour. A program survives a
+    /// pause of half of this time. By default, this command may be frozen for any time, and its node for 5 s
+    #[arg(long, value_name = "TIME")]
+    ttl: Option<ClaimTtl>,
+    /// By default, a claim needs a majority of the cluster's voters. With 1, each side of a partition may
+    /// have a holder. With more, at least this many nodes must also reach each other
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1_024))]
+    min_nodes: Option<u16>,
     /// Why you want the claim, which others see. It is cut to one line of 200 bytes
     #[arg(long, value_name = "TEXT")]
     reason: Option<ClaimReason>,
@@ -158,7 +159,7 @@ impl Claimant {
         let mut deadline = new_deadline();
         let request = Request {
             topic,
-            ttl: self.ttl.get(),
+            ttl: self.ttl.map(|ttl| ttl.get()),
             min_nodes: self.min_nodes,
             waits,
             reason: self.reason.as_ref(),

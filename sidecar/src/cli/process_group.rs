@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::session::{KILL_SCRIPT, Session};
+use self::session::{SIGNAL_SCRIPT, Session};
 
 /// A running program. If this is dropped before the program has exited, all its processes are killed.
 pub(crate) struct ProcessGroup {
@@ -21,24 +21,33 @@ pub(crate) struct ProcessGroup {
     watchdog: Option<Watchdog>,
 }
 
-/// A program that is killed at a deadline, even if this process is frozen. It is also killed when this
+/// A program that is killed or paused at a deadline, even if this process is frozen. It is also killed when this
 /// value is dropped or this process dies, whether or not its leader has exited.
 pub(crate) struct LeasedGroup {
     pub(crate) leader: Child,
     session: Session,
     timer: Option<Timer>,
+    /// The first deadline at which a timer may have paused the program.
+    pauses_at: Option<Instant>,
     watchdog: Watchdog,
+}
+
+/// What a watchdog does to its session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Overdue {
+    Kill,
+    Pause,
 }
 
 /// A second watchdog, whose input is held open only by `sleep`. Both are children of this process,
 /// so replacing a timer leaves no orphans.
 struct Timer {
     /// Declared first, so that a drop kills the shell before its input ends.
-    _shell: Child,
+    shell: Child,
     _sleep: Child,
 }
 
-/// A shell that reads the id of a session. When its input ends, it kills that session and then its own group.
+/// A shell that reads the id of a session. When its input ends, it pauses that session, or kills it and then its own group.
 /// The system closes the pipe however this process dies.
 struct Watchdog {
     /// Declared first, so that a drop kills the shell before its input ends.
@@ -58,7 +67,7 @@ impl ProcessGroup {
 
     /// Like [`spawn`](Self::spawn), but the group is also killed if this process dies, even of SIGKILL.
     pub(crate) fn spawn_watched(command: &mut Command) -> io::Result<Self> {
-        let mut watchdog = Watchdog::spawn(Stdio::null(), OWN_GROUP)?;
+        let mut watchdog = Watchdog::spawn(Stdio::null(), OWN_GROUP, Overdue::Kill)?;
         let mut group = Self::spawn(command)?;
         watchdog.watch(group.session)?;
         group.watchdog = Some(watchdog);
@@ -119,12 +128,13 @@ impl LeasedGroup {
     /// Starts a program without a deadline. If this process dies, `lock` stays open until the group
     /// has been killed.
     pub(crate) fn spawn(command: &mut Command, lock: OwnedFd) -> io::Result<Self> {
-        let watchdog = Watchdog::spawn(lock.into(), OWN_GROUP)?;
+        let watchdog = Watchdog::spawn(lock.into(), OWN_GROUP, Overdue::Kill)?;
         let (session, leader) = Session::spawn(command)?;
         let mut group = Self {
             leader,
             session,
             timer: None,
+            pauses_at: None,
             watchdog,
         };
         group.watchdog.watch(session)?;
@@ -133,17 +143,22 @@ impl LeasedGroup {
 
     /// Replaces the file that stays open until the group has been killed. Set the deadline again afterwards.
     pub(crate) fn replace_lock(&mut self, lock: OwnedFd) -> io::Result<()> {
-        let mut watchdog = Watchdog::spawn(lock.into(), OWN_GROUP)?;
+        let mut watchdog = Watchdog::spawn(lock.into(), OWN_GROUP, Overdue::Kill)?;
         watchdog.watch(self.session)?;
         self.watchdog = watchdog;
         Ok(())
     }
 
-    /// Sets the deadline. The former one applies until the new timer runs.
-    pub(crate) fn kill_at(&mut self, deadline: Instant) -> io::Result<()> {
+    /// Sets the deadline. The former one applies until the new timer runs. A paused program continues
+    /// if the new deadline has not passed.
+    pub(crate) async fn set_deadline(
+        &mut self,
+        deadline: Instant,
+        overdue: Overdue,
+    ) -> io::Result<()> {
         // A timer dies with the first watchdog, so it cannot hit a later session that has the same id.
         let watchdogs = self.watchdog.shell.id().map_or(OWN_GROUP, u32::cast_signed);
-        let mut watchdog = Watchdog::spawn(Stdio::null(), watchdogs)?;
+        let mut watchdog = Watchdog::spawn(Stdio::null(), watchdogs, overdue)?;
         watchdog.watch(self.session)?;
         let time_left = deadline.saturating_duration_since(Instant::now());
         let sleep = Command::new("sleep")
@@ -152,10 +167,22 @@ impl LeasedGroup {
             .process_group(watchdogs)
             .kill_on_drop(true)
             .spawn()?;
-        self.timer = Some(Timer {
-            _shell: watchdog.shell,
+        let former = self.timer.replace(Timer {
+            shell: watchdog.shell,
             _sleep: sleep,
         });
+        if overdue == Overdue::Kill {
+            return Ok(());
+        }
+        // The former timer must not pause the program after it has continued.
+        if let Some(mut former) = former {
+            former.shell.kill().await?;
+        }
+        let soon = Instant::now() + TIMER_SLACK;
+        let pauses_at = self.pauses_at.get_or_insert(deadline);
+        if soon < deadline && std::mem::replace(pauses_at, deadline) <= soon {
+            self.session.signal(Signal::CONT);
+        }
         Ok(())
     }
 
@@ -195,8 +222,12 @@ impl Watchdog {
 
     /// The shell never writes to `kept_open`. It must not run in the group of this process, because it
     /// has to survive a signal to that whole group.
-    fn spawn(kept_open: Stdio, in_group: i32) -> io::Result<Self> {
-        let script = format!("read -r session || exit; read -r end; {KILL_SCRIPT}; kill -KILL 0");
+    fn spawn(kept_open: Stdio, in_group: i32, overdue: Overdue) -> io::Result<Self> {
+        let action = match overdue {
+            Overdue::Kill => format!("signal=KILL; {SIGNAL_SCRIPT}; kill -KILL 0"),
+            Overdue::Pause => format!("signal=STOP; {SIGNAL_SCRIPT}"),
+        };
+        let script = format!("read -r session || exit; read -r end; {action}");
         let (reader, input) = io::pipe()?;
         let shell = Command::new("sh")
             .args(["-c", &script])
@@ -210,5 +241,7 @@ impl Watchdog {
     }
 }
 
+/// Covers the rounding of a timer's time, and the time that a signal takes to reach all processes.
+const TIMER_SLACK: Duration = Duration::from_millis(100);
 /// Makes a new process the leader of a new group.
 const OWN_GROUP: i32 = 0;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tidings::claims::ClaimReason;
+use tidings::claims::{ClaimOptions, ClaimReason};
 use tidings::{Message, ResumeKey, Topic};
 use tidings_servers::address::Address;
 use tidings_servers::api::{ClaimEnd, ClaimNotice};
@@ -19,8 +19,9 @@ use crate::cli::output;
 /// A topic, and the options with which it is claimed.
 pub(super) struct Request<'a> {
     pub(super) topic: &'a Topic,
-    pub(super) ttl: Duration,
-    pub(super) min_nodes: u16,
+    /// Without one, the node keeps the claim while this process is frozen.
+    pub(super) ttl: Option<Duration>,
+    pub(super) min_nodes: Option<u16>,
     pub(super) waits: bool,
     pub(super) reason: Option<&'a ClaimReason>,
 }
@@ -40,6 +41,10 @@ pub(super) struct Lease<'a> {
     /// When the unanswered PING was sent.
     pinged_at: Option<Instant>,
     outage: Option<Outage>,
+    /// When this process was last seen running.
+    awake_at: Instant,
+    /// The end of the time that the node has to confirm the claim after this process has thawed.
+    asks_until: Option<Instant>,
 }
 
 /// The time between the end of the holder's connection and the resumption of its claim.
@@ -126,13 +131,10 @@ impl Request<'_> {
     }
 
     async fn subscribe(&self, client: &mut Client, more_options: &str) -> anyhow::Result<()> {
-        let Self {
-            topic,
-            min_nodes,
-            waits,
-            ..
-        } = self;
-        let ttl = self.ttl.as_millis();
+        let Self { topic, waits, .. } = self;
+        let ttl = self.ttl.map(|ttl| format!(",ttl={}ms", ttl.as_millis()));
+        let min_nodes = self.min_nodes.map(|min| format!(",min_nodes={min}"));
+        let chosen: String = ttl.into_iter().chain(min_nodes).collect();
         // A node of release 0.5 would refuse the claim because of the unknown option.
         let reason = self.reason.filter(|_| client.explains_claims());
         let reason = reason.map_or_else(String::new, |reason| {
@@ -141,9 +143,7 @@ impl Request<'_> {
                 utf8_percent_encode(reason.as_str(), NON_ALPHANUMERIC)
             )
         });
-        let subject = format!(
-            "$TIDINGS.claim.ttl={ttl}ms,min_nodes={min_nodes},wait={waits}{reason}{more_options}.{topic}"
-        );
+        let subject = format!("$TIDINGS.claim.wait={waits}{chosen}{reason}{more_options}.{topic}");
         client.subscribe(&subject.parse()?, None).await
     }
 }
@@ -159,13 +159,20 @@ impl<'a> Lease<'a> {
             failover,
             server,
             client,
-            ttl: request.ttl,
+            ttl: request.ttl.unwrap_or(ClaimOptions::default().ttl.get()),
             margin: Duration::ZERO,
             fence: None,
             renewed_at: joined_at,
             pinged_at: None,
             outage: None,
+            awake_at: Instant::now(),
+            asks_until: None,
         }
+    }
+
+    /// Whether the node keeps the claim while this process is frozen.
+    pub(super) fn outlasts_freeze(&self) -> bool {
+        self.request.ttl.is_none()
     }
 
     /// Returns the earliest time at which a successor can start, unless the node considers the
@@ -179,14 +186,19 @@ impl<'a> Lease<'a> {
             .outage
             .as_ref()
             .map(|outage| outage.since + ResumeKey::OUTAGE_MAX);
-        given_up_at
-            .into_iter()
-            .fold(self.safe_until() - self.margin, Instant::min)
+        let unconfirmed_at = self.safe_until() - self.margin;
+        let overdue_at = unconfirmed_at.max(self.asks_until.unwrap_or(unconfirmed_at));
+        given_up_at.into_iter().fold(overdue_at, Instant::min)
     }
 
-    /// Fails if the node's last confirmation is too old.
-    pub(super) fn check(&self) -> anyhow::Result<()> {
-        match Instant::now() < self.overdue_at() {
+    /// Fails if the node's last confirmation is too old, unless the node has had no time to answer since a freeze.
+    pub(super) fn check(&mut self) -> anyhow::Result<()> {
+        let now = Instant::now();
+        let has_thawed = now - std::mem::replace(&mut self.awake_at, now) > FREEZE_MIN;
+        if has_thawed && self.outlasts_freeze() && self.fence.is_some() && self.outage.is_none() {
+            self.asks_until = Some(now + ANSWER_MAX);
+        }
+        match now < self.overdue_at() {
             true => Ok(()),
             false => Err(temporary(anyhow!("the claim was not confirmed in time"))),
         }
@@ -281,6 +293,8 @@ impl<'a> Lease<'a> {
             }
         };
         self.client.send().await?;
+        // A longer wait would look like a freeze.
+        let wake_at = wake_at.min(now + FREEZE_MIN / 2);
         let received = timeout_at(wake_at, self.client.receive()).await;
         received.unwrap_or(Ok(None))?.map_or(Ok(None), event_of)
     }
@@ -355,6 +369,10 @@ fn event_of(message: Message) -> anyhow::Result<Option<Event>> {
     }
 }
 
+/// A shorter freeze leaves enough of the default TTL for a renewal.
+const FREEZE_MIN: Duration = Duration::from_millis(1_500);
+/// How long the node may take to confirm a claim after a freeze of this process.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// The TTL may be as short as a second.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Long enough for a node to restart, or to notice the crash of a peer.

@@ -1,14 +1,15 @@
 //! Runs a holder's program. The claim is renewed until the program has ended, also while it stops.
 //!
 //! Without renewals, the program gets SIGTERM after 70 % of the TTL, and SIGKILL after 90 %. The rest allows
-//! for late timers and for clocks that run at different rates.
+//! for late timers and for clocks that run at different rates. If this process is frozen, a timer outside it
+//! acts after those 90 %. It only pauses the program if the claim outlasts the freeze.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use tidings::Topic;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
@@ -16,7 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::lease::{Ended, Event, Lease};
-use crate::cli::process_group::LeasedGroup;
+use crate::cli::client::retry::temporary;
+use crate::cli::process_group::{LeasedGroup, Overdue};
 
 /// Dropping it kills all processes of the program.
 pub(super) struct Program(LeasedGroup);
@@ -80,7 +82,10 @@ impl Program {
     }
 
     async fn run(&mut self, lease: &mut Lease<'_>) -> anyhow::Result<()> {
-        self.extend(lease)?;
+        self.extend(lease).await?;
+        if Instant::now() >= kill_time(lease) {
+            return Err(temporary(anyhow!("the claim was not confirmed in time")));
+        }
         if let Some(mut input) = self.0.leader.stdin.take() {
             // If the shell has been killed, its exit status says so.
             let _ = input.write_all(b"\n").await;
@@ -92,7 +97,7 @@ impl Program {
                     // The timer may have killed the program while this process was frozen.
                     return status?.signal().map_or(Ok(()), |_| lease.check());
                 }
-                event = lease.next() => self.follow(&event?, lease)?,
+                event = lease.next() => self.follow(&event?, lease).await?,
             }
         }
     }
@@ -102,24 +107,28 @@ impl Program {
             tokio::select! {
                 biased;
                 () = self.0.ended() => return Ok(()),
-                event = lease.next() => self.follow(&event?, lease)?,
+                event = lease.next() => self.follow(&event?, lease).await?,
             }
         }
     }
 
-    fn follow(&mut self, event: &Event, lease: &Lease<'_>) -> anyhow::Result<()> {
+    async fn follow(&mut self, event: &Event, lease: &mut Lease<'_>) -> anyhow::Result<()> {
         match event {
-            Event::Renewed => self.extend(lease),
+            Event::Renewed => self.extend(lease).await,
             Event::Resumed => {
                 self.0.replace_lock(lease.client.duplicate_socket()?)?;
-                self.extend(lease)
+                self.extend(lease).await
             }
             _ => Ok(()),
         }
     }
 
-    fn extend(&mut self, lease: &Lease<'_>) -> anyhow::Result<()> {
-        let extended = self.0.kill_at(kill_time(lease));
+    async fn extend(&mut self, lease: &mut Lease<'_>) -> anyhow::Result<()> {
+        let overdue = match lease.outlasts_freeze() {
+            true => Overdue::Pause,
+            false => Overdue::Kill,
+        };
+        let extended = self.0.set_deadline(kill_time(lease), overdue).await;
         lease.check()?;
         extended.context("cannot run sh and sleep, which watch the program")
     }

@@ -14,11 +14,11 @@ use tokio::time::sleep;
 #[derive(Clone, Copy)]
 pub(super) struct Session(pub(super) Pid);
 
-/// Kills the session `$session` from a shell.
-pub(super) const KILL_SCRIPT: &str = r#"
-kill -KILL "-$session"
+/// Sends `$signal` to the session `$session` from a shell.
+pub(super) const SIGNAL_SCRIPT: &str = r#"
+kill "-$signal" "-$session"
 for stat in /proc/[0-9]*/stat; do
-    read -r line <"$stat" && set -- ${line##*) } && [ "$4" = "$session" ] && kill -KILL "-$3"
+    read -r line <"$stat" && set -- ${line##*) } && [ "$4" = "$session" ] && kill "-$signal" "-$3"
 done"#;
 
 impl Session {

@@ -214,6 +214,46 @@ fn program_of_a_frozen_holder_is_killed_and_starts_again_after_the_thaw() {
 }
 
 #[test]
+fn program_of_a_frozen_holder_without_a_ttl_pauses_until_its_node_answers() {
+    let node = Node::start(&[]);
+    let directory = tempfile::tempdir().unwrap();
+    let start = |topic: &str| {
+        let program = "echo began $$ >&2; until [ -e go ]; do sleep 0.05; done";
+        let mut command = tidings(&["claim", topic, "--no-wait", "--run", program]);
+        command
+            .args(["--server", &node.client])
+            .current_dir(&directory);
+        let holder = Running::start(command);
+        let line = holder.says("began");
+        holder.signal(Signal::STOP);
+        let pid = line.split_whitespace().next_back().unwrap();
+        (holder, format!("/proc/{pid}/stat"))
+    };
+    let (kept, kept_stat) = start("kept");
+    let (forced, forced_stat) = start("forced");
+    // This claim begins last, so its end shows that the others have been silent for a whole TTL.
+    let clock = started(claim(&node.client, &["--ttl=5s"]), "holding");
+    clock.signal(Signal::STOP);
+    assert!(
+        claim(&node.client, &["--", "true"])
+            .status()
+            .unwrap()
+            .success()
+    );
+    for stat in [kept_stat, forced_stat] {
+        until("the program has paused", || {
+            fs::read_to_string(&stat).unwrap().contains(") T ")
+        });
+    }
+    printed(&["claims", "--release", "forced", "--http", &node.http]);
+    fs::write(path(&directory, "go"), "").unwrap();
+    for (holder, code) in [(kept, 0), (forced, 1)] {
+        holder.signal(Signal::CONT);
+        assert_eq!(holder.end().0, Some(code));
+    }
+}
+
+#[test]
 fn holder_kills_its_program_when_its_node_freezes() {
     let node = Node::start(&[]);
     let (program, holder) = Stubborn::start(&node, SHORT_TTL);
