@@ -1,13 +1,16 @@
 import asyncio
+import contextlib
+import ctypes
 import json
 import signal
 import time
 from types import SimpleNamespace
 
 import pytest
-from nodes import ALL, PATIENCE, cluster, identity, until
+from nodes import ALL, PATIENCE, cluster, identity, run, until
 
 import tidings
+import tidings.blocking
 
 LONG = 3600
 """A TTL that never passes during a test."""
@@ -137,6 +140,59 @@ async def test_blocked_loop_loses_its_claims_and_cannot_overlook_that(servers, c
         assert "the claim on overlooked is lost" in caplog.text
         await lasting.release()
         assert (await standby).fence > lasting.fence
+
+
+def block():
+    """Stops all threads for longer than the default TTL, as a call into C does if it keeps the GIL."""
+    ctypes.PyDLL(None).sleep(6)
+
+
+async def test_blocked_holder_without_a_ttl_keeps_its_claim_and_asks_its_node(tmp_path):
+    with cluster(tmp_path) as (node,), tidings.blocking.connect(node.client) as threaded:
+        async with contextlib.AsyncExitStack() as stack:
+            # Each claim has an agent of its own, so that no check answers for another.
+            claims = {}
+            for topic in ("asked", "read", "left", "moved", "forced.asked", "forced.left"):
+                agent = await stack.enter_async_context(tidings.connect(node.client))
+                claims[topic] = await agent.claim(topic)
+            in_thread = threaded.claim("threaded")
+            threaded.publish("read", "hello")
+            block()
+            assert in_thread.held
+            assert len([it for it in threaded.claims() if it.holder]) == 7
+            for topic in ("forced.asked", "forced.left"):
+                run("claims", "--release", topic, "--http", node.http)
+
+            assert claims["asked"].held and not claims["forced.asked"].held
+            claims["moved"]._connection.link.reconnect()
+            assert not claims["moved"].held
+            left, lost, read, moved = await asyncio.gather(
+                claims["left"].release(),
+                claims["forced.left"].release(),
+                anext(claims["read"]),
+                claims["moved"].check(),
+                return_exceptions=True,
+            )
+            assert (left, lost.code, read.text(), moved) == (None, "forced", "hello", True)
+
+
+async def test_holder_without_a_ttl_gives_up_on_a_silent_node_and_then_frees_the_claim(tmp_path):
+    with cluster(tmp_path) as (node,):
+        async with tidings.connect(node.client, stop_timeout=0.1) as agent:
+            claim = await agent.claim("desk")
+            # The node goes on, as it does when the network fails.
+            claim._session.transport.pause_reading()
+            assert (await claim.lost(PATIENCE)).code == "expired"
+            async with tidings.connect(node.client) as other:
+                await other.claim("desk", timeout=PATIENCE)
+            claim._session.transport.resume_reading()
+
+
+async def test_blocked_holder_learns_that_a_node_of_the_previous_release_has_ended_its_claim(mixed_servers):
+    async with tidings.connect(mixed_servers[1]) as agent:
+        with pytest.raises(tidings.ClaimLostError):
+            async with agent.claim("blocked"):
+                block()
 
 
 async def test_holder_notices_a_frozen_or_dead_node_and_only_the_standby_goes_on(tmp_path, monkeypatch):

@@ -22,9 +22,12 @@ import { checked, duration } from "./wire.js";
 
 /** A standby waits without a time limit unless you give one. `timeout` and `signal` apply only to the wait. */
 export interface ClaimOptions extends CallOptions {
-  /** How long the holder may be silent or block its event loop, by default 5,000 ms. */
+  /** Ends the claim if the holder is silent or blocks its event loop for this long. By default, blocks do no harm. */
   ttl?: number | undefined;
-  /** How many nodes must reach each other while the claim is held. A majority rules out two holders in a partition. */
+  /**
+   * By default, a claim needs a majority of the cluster's voters. With 1, each side of a partition may have a holder.
+   * With more, at least this many nodes must also reach each other.
+   */
   minNodes?: number | undefined;
   /** With `false`, a claim that has a holder raises `ClaimTakenError`. */
   wait?: boolean | undefined;
@@ -49,6 +52,7 @@ type Notice =
 const NOTICES = "$TIDINGS.claim";
 /** Further releases wait in the agent, so that the renewal of its other claims does not queue behind them all. */
 const DRAINS_MAX = 256;
+const DOUBT_POLL_MS = 2;
 /** Longer than the reason that a node keeps, and short enough to fit into one line of the protocol. */
 const REASON_CHARACTERS_MAX = 256;
 const RELEASED: End = { code: "released", error: "the program has released the claim" };
@@ -86,7 +90,7 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   #leaveTimer: Timer | undefined;
 
   /** @internal */
-  constructor(registry: Claims, topic: string, terms: string, ttl: number) {
+  constructor(registry: Claims, topic: string, terms: string, ttl: number | undefined) {
     this.topic = topic;
     this.#registry = registry;
     this.#terms = terms;
@@ -100,23 +104,30 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     return this.#fence;
   }
 
-  /** Whether the agent holds the claim now, which is right even just after a freeze or a blocked event loop. */
+  /**
+   * Whether the claim is safe now. After a freeze or a blocked event loop of some seconds, it is false until the node
+   * has answered. `check` waits for that.
+   */
   get held(): boolean {
-    if (this.#lease.remaining <= 0) this.expire();
-    if (this.#end) this.#isEndSeen = true;
-    return !this.#end;
+    return !this.#seesEnd() && this.#lease.remaining > 0;
+  }
+
+  /** Returns whether the agent holds the claim. After a block, it waits until the node has answered. */
+  async check(): Promise<boolean> {
+    await this.#settleDoubt();
+    return !this.#seesEnd();
   }
 
   /** Aborts with a `ClaimLostError` when the claim ends. After a release, its code is `released`. */
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();
-    if (!this.held) this.#controller.abort(this.#loss());
+    if (this.#seesEnd()) this.#controller.abort(this.#loss());
     return this.#controller.signal;
   }
 
   /** Waits until the claim has ended, and returns the reason. It waits without a limit unless you give one. */
   async lost(options: CallOptions = {}): Promise<ClaimLostError> {
-    if (this.held) {
+    if (!this.#seesEnd()) {
       this.#ended ??= new Promise((resolve) => (this.#wake = resolve));
       await limited(this.#ended, options, `the claim on ${this.topic}`);
     }
@@ -136,10 +147,11 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     const { link, requests, resumptions } = this.#registry.connection;
     // A signal that aborts only now comes too late to stop the work.
     const wasSeen = this.#isEndSeen || this.#controller?.signal.aborted;
-    const isOverlooked = !this.held && !wasSeen && this.#end !== RELEASED;
+    const what = `the claim on ${this.topic}`;
+    if (this.#isInDoubt) await limited(this.#settleDoubt(), { timeout, signal }, what).catch(() => this.expire());
+    const isOverlooked = this.#seesEnd() && !wasSeen && this.#end !== RELEASED;
     this.leave(RELEASED);
     if (link.isUp && this.#subscription && !resumptions.isDetached(this)) {
-      const what = `the claim on ${this.topic}`;
       // A claim on a silent node ends by itself, so a longer wait would gain nothing.
       const confirmed = limited(this.#registry.confirmReleases(), { timeout: this.#lease.ttl }, what).catch(() => {});
       await limited(confirmed, { timeout: timeout ?? requests.timeout, signal }, what);
@@ -251,9 +263,26 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
 
   async #next(options?: CallOptions): Promise<IteratorResult<Message, undefined>> {
     // Reading a backlog never returns to the event loop, which would hold up the renewal.
-    if (this.held && this.#lease.remaining < this.#lease.ttl / 2) await sleep(1);
-    const next = this.held && (await this.#messages.next(options));
-    return next && this.held ? next : { value: undefined, done: true };
+    if (!this.#seesEnd() && this.#lease.remaining < this.#lease.ttl / 2) await sleep(1);
+    const next = !this.#seesEnd() && (await this.#messages.next(options));
+    return next && (this.held || (await this.check())) ? next : { value: undefined, done: true };
+  }
+
+  /** Returns whether the claim has ended, for a caller that tells the program. */
+  #seesEnd(): boolean {
+    if (this.#lease.patience <= 0) this.expire();
+    if (this.#end) this.#isEndSeen = true;
+    return this.#end !== undefined;
+  }
+
+  get #isInDoubt(): boolean {
+    return !this.#end && this.#lease.remaining <= 0 && this.#lease.patience > 0;
+  }
+
+  /** Waits until the claim has ended, or was safe at the time of this call. The ticks of its lease ask the node. */
+  async #settleDoubt(): Promise<void> {
+    const askedAt = performance.now();
+    while (this.#isInDoubt && this.#lease.safeUntil <= askedAt) await sleep(DOUBT_POLL_MS);
   }
 
   #subscribe(moreTerms: string): void {
@@ -310,8 +339,9 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     this.#endedAt = performance.now();
     this.#registry.leases.remove(this, this.#lease);
     if (this.#isHandedOver && end !== RELEASED) errors.warn(this.#loss().message);
-    // A node that resumes the claim does not know of this loss, so it would wait for the release for ever.
-    if (this.isResumable && end !== RELEASED) this.#leaveTimer = startTimer(() => this.leave(end), this.#lease.ttl);
+    // A node that resumes or renews the claim does not know of this loss, so it would wait for the release for ever.
+    const mayStay = this.isResumable || (this.#isHandedOver && !this.#lease.chosenTtl);
+    if (mayStay && end !== RELEASED) this.#leaveTimer = startTimer(() => this.leave(end), this.#lease.ttl);
     this.#wake?.();
     for (const message of this.#mailbox?.takeAll() ?? []) this.#returnUnread(message);
     this.#mailbox?.end();
@@ -363,13 +393,17 @@ export class Claims implements Observer {
     if (options.timeout === 0) return this.#takeIfFree(name, options);
     // No token of a topic is empty, so the dot of a hidden file is escaped, as the MCP tool `claim` does.
     const topic = checked(name).replace(/^(file\.)?\.(?=[^./])/, "$1%2E");
-    const { ttl = 5_000, minNodes = 1, wait = true, waitForAll = true, signal } = options;
-    if (typeof ttl !== "number" || !(ttl >= 1_000 && ttl <= 3_600_000))
+    const { ttl, minNodes, wait = true, waitForAll = true, signal } = options;
+    if (ttl !== undefined && (typeof ttl !== "number" || !(ttl >= 1_000 && ttl <= 3_600_000)))
       throw errors.invalid(`the TTL of a claim is 1,000 to 3,600,000 milliseconds, not ${ttl}`);
-    if (!Number.isSafeInteger(minNodes)) throw errors.invalid(`minNodes must be a whole number, not ${minNodes}`);
+    if (minNodes !== undefined && !Number.isSafeInteger(minNodes))
+      throw errors.invalid(`minNodes must be a whole number, not ${minNodes}`);
     const reason = reasonTerm(options.reason);
     checked(topic + reason, "topic with its reason");
-    const terms = `ttl=${duration(ttl)},min_nodes=${minNodes},wait=${Boolean(wait)}${reason}`;
+    // No value stands for the node's default, so what the program has not set is left out.
+    let terms = `wait=${Boolean(wait)}${reason}`;
+    if (ttl !== undefined) terms += `,ttl=${duration(ttl)}`;
+    if (minNodes !== undefined) terms += `,min_nodes=${minNodes}`;
     const { link, requests } = this.connection;
     const problem = `the agent has not got the claim on ${topic} in time`;
     const timedOut = () => (link.isUp ? new errors.TimeoutError("timeout", problem) : errors.disconnected(problem));
@@ -483,7 +517,7 @@ export class Claims implements Observer {
 
   readonly #wakeAll = () => this.#waiting.forEach((wake) => wake());
 
-  async #standBy(topic: string, terms: string, ttl: number, waitForAll: boolean, signal: AbortSignal) {
+  async #standBy(topic: string, terms: string, ttl: number | undefined, waitForAll: boolean, signal: AbortSignal) {
     const { link } = this.connection;
     // The claim must not overtake an earlier release of its topic.
     const deferred = this.#deferred.get(topic);

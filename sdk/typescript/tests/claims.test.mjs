@@ -1,13 +1,15 @@
 // Claims and serial jobs, and reading kept messages.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { ClaimLostError, DisconnectedError, InvalidError, RetryAfter, TimeoutError, UnavailableError } from "tidings";
-import { agentFor, devCluster, eventually, NodeProcess, PATIENCE, readAll } from "./support.mjs";
+import { agentFor, devCluster, eventually, NodeProcess, PATIENCE, PROGRAM, readAll } from "./support.mjs";
 
 const LONG = { ttl: 3_600_000 };
 const BRIEF = { ttl: 1_000 };
-const [n1, n2] = (await devCluster(2)).map((node) => node.client);
+const nodes = await devCluster(2);
+const [n1, n2] = nodes.map((node) => node.client);
 
 const block = (milliseconds) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, milliseconds);
 const standbys = (agent, topic, count) =>
@@ -111,6 +113,40 @@ test("a blocked loop loses its claims and cannot overlook that", async (t) => {
   assert.ok(warnings.calls.some((call) => call.arguments[0].includes("the claim on overlooked is lost")));
   await Promise.all([asked.release(), read.release(), lasting.release()]);
   assert.ok((await standby).fence > lasting.fence);
+});
+
+test("a blocked holder without a TTL keeps its claim, and asks its node", async (t) => {
+  t.mock.method(process, "emitWarning", () => {});
+  // Each claim has an agent of its own, so that no check answers for another.
+  const topics = ["asked", "read", "left", "moved", "forced"];
+  const agents = await Promise.all(topics.map(() => agentFor(t, n1)));
+  const claiming = agents.map((agent, index) => agent.claim(`no-ttl.${topics[index]}`));
+  const [asked, read, left, moved, forced] = await Promise.all(claiming);
+  await agents[0].publish(read.topic, "hello");
+  const { signal } = asked;
+  agents[3].nats.subscribe("$TIDINGS.moving", { callback() {} });
+  await agents[3].flush();
+  block(6_000);
+  execFileSync(PROGRAM, ["claims", "--release", forced.topic, "--http", nodes[0].http]);
+  assert.equal(asked.held, false);
+  const [, isAsked, message, isMoved] = await Promise.all([
+    agents[3].nats.reconnect(),
+    asked.check(),
+    read.receive(PATIENCE),
+    moved.check(),
+    left.release(),
+    assert.rejects(forced.release(), { name: "ClaimLostError", code: "forced" }),
+  ]);
+  assert.deepEqual([isAsked, asked.held, signal.aborted, message.text(), isMoved], [true, true, false, "hello", true]);
+});
+
+test("a holder without a TTL gives up on a frozen node", async (t) => {
+  const node = await NodeProcess.alone();
+  const claim = await (await agentFor(t, node.address)).claim("desk");
+  await node.pause();
+  assert.equal((await claim.lost(PATIENCE)).code, "expired");
+  await node.kill();
+  await node.start();
 });
 
 test("a holder notices a frozen node, and one that has forgotten it, and only the standby goes on", async (t) => {

@@ -155,8 +155,8 @@ class Agent:
         self,
         topic: str,
         *,
-        ttl: float = 5,
-        min_nodes: int = 1,
+        ttl: float | None = None,
+        min_nodes: int | None = None,
         wait: bool = True,
         wait_for_all: bool = True,
         reason: str | None = None,
@@ -164,8 +164,9 @@ class Agent:
     ) -> Opening[Claim]:
         """Waits until the agent is the only holder of a topic, by default without a time limit.
 
-        With `wait=False`, it raises `ClaimTakenError` instead. The holder loses the claim if it is silent or blocks
-        its event loop for `ttl` seconds, or if fewer than `min_nodes` nodes reach each other. Others see the `reason`.
+        With `wait=False`, it raises `ClaimTakenError` instead. Others see the `reason`. The holder may block for any
+        time, unless it sets a `ttl` in seconds. A claim needs a majority of the cluster's voters, and at least
+        `min_nodes` nodes that reach each other. With `min_nodes=1`, each side of a partition may have a holder.
 
         Like `join`, it returns when every node knows the subscription. For a mere lock, `wait_for_all=False` is faster.
         """

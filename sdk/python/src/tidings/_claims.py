@@ -21,7 +21,7 @@ from . import errors
 from ._claimants import Claimant
 from ._connection import Observer
 from ._gaps import GapHandler
-from ._leases import Leases
+from ._leases import ANSWER_SECONDS, Leases
 from ._messages import Message
 from ._resuming import Resumer
 from ._subscriptions import Subscription, Subscriptions
@@ -30,6 +30,7 @@ from .errors import ClaimLostError, ClaimTakenError, DisconnectedError, InvalidE
 
 NOTICES = "$TIDINGS.claim"
 POLL_SECONDS = 0.02
+DOUBT_POLL_SECONDS = 0.002
 REASON_CHARACTERS_MAX = 256
 """Longer than the reason that a node keeps, and short enough to fit into one line of the protocol."""
 NOTICE_SECONDS = 1
@@ -57,7 +58,7 @@ class Claim:
     After a loss, stop the work and then release the claim, because a successor waits for that for up to the TTL.
     """
 
-    def __init__(self, registry: "Claims", topic: str, options: str, ttl: float) -> None:
+    def __init__(self, registry: "Claims", topic: str, options: str, ttl: float | None) -> None:
         self.topic = topic
         self.fence: int = 0
         """The fencing number. It exceeds the number of every earlier holder that the nodes know of."""
@@ -76,17 +77,31 @@ class Claim:
         self._lease = registry.leases.add(self, ttl)
         self._detached_until = math.inf
         """The end of the claim unless it is resumed. The lease cannot tell, because any pong renews that."""
+        self._detached_safe_until = math.inf
+        """A claim that is detached while in doubt may still be resumed, but is not safe meanwhile."""
         registry.subscribed.add(self)
         self._subscribe(",explain=true")
 
     @property
     def held(self) -> bool:
-        """Whether the agent holds the claim now, which is right even just after a freeze or a blocked event loop."""
-        is_safe = self._lease.remaining > 0 and time.monotonic() < self._detached_until
-        if is_safe and not self._end and not self._connection.link.is_inherited:
+        """Whether the agent holds the claim now, which is right even just after a freeze or a blocked event loop.
+
+        After such a block, it asks the node. Over TLS or WebSocket, only the event loop can do that, so there it is
+        false until the node has answered. `check` waits for that.
+        """
+        if self._is_in_doubt:
+            self._ask_now()
+        if not self._end and time.monotonic() < self._safe_until and not self._connection.link.is_inherited:
             return True
-        self._is_end_seen = True
+        self._is_end_seen |= not self._is_in_doubt
         return False
+
+    async def check(self) -> bool:
+        """Returns whether the agent holds the claim. After a block, it waits until the node has answered."""
+        self._connection.check_caller()
+        await self._settle_doubt()
+        self._is_end_seen |= bool(self._end)
+        return not self._end
 
     async def lost(self, timeout: float | None = None) -> ClaimLostError:
         """Waits until the claim has ended, and returns the reason. After a release, its code is `released`."""
@@ -104,6 +119,15 @@ class Claim:
     async def release(self, *, timeout: float | None = None) -> None:
         """Frees the topic, and raises `ClaimLostError` if the claim was lost without the program having seen that."""
         deadline = self._connection.deadline(timeout)
+        if self._is_in_doubt:
+            try:
+                async with asyncio.timeout_at(deadline):
+                    await self._settle_doubt()
+            except TimeoutError:
+                self._expire()
+            except BaseException:
+                self._leave()
+                raise
         self._expire_if_due()
         unseen = None if self._is_end_seen or self._end is _RELEASED else self._end
         self._is_end_seen = True
@@ -128,12 +152,17 @@ class Claim:
         return self
 
     async def __anext__(self) -> Message:
-        if self.held and self._lease.remaining < self._lease.ttl / 2:
+        if not self._end and self._lease.remaining < self._lease.ttl / 2:
             await asyncio.sleep(0.001)  # Reading a backlog never suspends, which would hold up the renewal.
-        message = await anext(self._messages, None) if self.held else None
-        if not self.held or message is None:
-            raise StopAsyncIteration
-        return message
+        while await self.check():
+            if self._messages._backlog.items:
+                return await anext(self._messages)
+            try:
+                await self._messages._backlog.wait()
+            except StopAsyncIteration:
+                self._is_end_seen = True
+                raise
+        raise StopAsyncIteration
 
     async def __aenter__(self) -> Self:
         self._enter()
@@ -159,6 +188,35 @@ class Claim:
     @functools.cached_property
     def _ended(self) -> asyncio.Event:
         return asyncio.Event()
+
+    @property
+    def _safe_until(self) -> float:
+        return min(self._lease.safe_until, self._detached_safe_until)
+
+    @property
+    def _is_in_doubt(self) -> bool:
+        is_unconfirmed = not self._end and self._safe_until <= time.monotonic() < self._detached_until
+        return is_unconfirmed and self._lease.patience > 0 and not self._connection.link.is_inherited
+
+    async def _settle_doubt(self) -> None:
+        """Waits until the claim has ended, or was safe at the time of this call. Its lease asks the node."""
+        asked_at = time.monotonic()
+        self._expire_if_due()
+        while not self._end and self._safe_until <= asked_at:
+            await asyncio.sleep(DOUBT_POLL_SECONDS)
+            self._expire_if_due()
+
+    def _ask_now(self) -> None:
+        loop = self._connection.loop
+        if asyncio._get_running_loop() is not loop:
+            if loop.is_running():
+                with contextlib.suppress(TimeoutError):  # The loop is still blocked.
+                    asyncio.run_coroutine_threadsafe(self._settle_doubt(), loop).result(2 * ANSWER_SECONDS)
+        elif asyncio.current_task():  # A callback may have been called by the parser, which is not reentrant.
+            try:
+                self._registry.leases.renew_now()
+            except TimeoutError:
+                self._expire()
 
     def _enter(self) -> None:
         self._is_in_block = True
@@ -219,7 +277,8 @@ class Claim:
         if not self._connection.link.can_resume:
             self._leave(_DISCONNECTED)
         elif self not in self._registry.resumer:
-            self._detached_until = self._registry.resumer.add(self, math.inf if self._end else self._lease.remaining)
+            self._detached_until = self._registry.resumer.add(self, math.inf if self._end else self._lease.patience)
+            self._detached_safe_until = min(self._detached_until, self._lease.safe_until)
 
     def _resume(self) -> None:
         self._registry.resuming.add(self.topic)
@@ -233,7 +292,7 @@ class Claim:
     def _on_resumption(self, notice: dict[str, Any]) -> None:
         registry = self._registry
         self._expire_if_due()
-        self._detached_until = math.inf
+        self._detached_until = self._detached_safe_until = math.inf
         registry.resumer.remove(self)
         registry.resuming.discard(self.topic)
         if notice["event"] != "held":
@@ -246,9 +305,12 @@ class Claim:
             if "_messages" in vars(self):
                 self._messages._report("reconnected", None)
         elif self._end is not _RELEASED:
-            # The claim is lost, but the node considers it held, and the program may never release it.
-            patience = min(self._lease.ttl, self._connection.stop_timeout)
-            self._connection.loop.call_later(self._ended_at + patience - time.monotonic(), self._leave)
+            self._leave_later()
+
+    def _leave_later(self) -> None:
+        """The claim is lost, but the node considers it held, and the program may never release it."""
+        patience = min(self._lease.ttl, self._connection.stop_timeout)
+        self._connection.loop.call_later(self._ended_at + patience - time.monotonic(), self._leave)
 
     def _expire_if_due(self) -> None:
         self._lease.expire_if_due()
@@ -256,8 +318,10 @@ class Claim:
             self._expire()
 
     def _expire(self) -> None:
-        if self._is_handed_over:  # A standby keeps its place unless the node says otherwise.
+        if self._is_handed_over and not self._end:  # A standby keeps its place unless the node says otherwise.
             self._finish(_EXPIRED if self._detached_until == math.inf else _DISCONNECTED)
+            if self._end is _EXPIRED and not self._lease.chosen_ttl:
+                self._leave_later()
 
     def _finish(self, end: _End) -> None:
         """Tells the program of the end. The subscription stays, because it keeps the successor waiting."""
@@ -323,8 +387,8 @@ class Claims(Observer):
     async def take(
         self,
         topic: str,
-        ttl: float,
-        min_nodes: int,
+        ttl: float | None,
+        min_nodes: int | None,
         wait: bool,
         wait_for_all: bool,
         reason: str | None,
@@ -382,7 +446,7 @@ class Claims(Observer):
         while not condition() and self.connection.loop.time() < min(deadline, self.stop_deadline or 0):
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _stand_by(self, topic: str, options: str, ttl: float, wait_for_all: bool) -> Claim:
+    async def _stand_by(self, topic: str, options: str, ttl: float | None, wait_for_all: bool) -> Claim:
         while True:
             await self.connection.ready(math.inf)
             if self.stop_deadline is not None:
@@ -426,12 +490,18 @@ class Claims(Observer):
             claim._leave(_DISCONNECTED if error else _RELEASED)
 
 
-def _options(ttl: float, min_nodes: int, wait: bool) -> str:
-    if not isinstance(ttl, int | float) or not 1 <= ttl <= 3600:
-        raise InvalidError(f"the TTL of a claim is 1 to 3,600 seconds, not {ttl!r}")
-    if not isinstance(min_nodes, int):
-        raise InvalidError(f"min_nodes must be a whole number, not {min_nodes!r}")
-    return f"ttl={duration(ttl)},min_nodes={min_nodes},wait={'true' if wait else 'false'}"
+def _options(ttl: float | None, min_nodes: int | None, wait: bool) -> str:
+    """Leaves out what the program has not set, because no value stands for the node's default."""
+    options = f"wait={'true' if wait else 'false'}"
+    if ttl is not None:
+        if not isinstance(ttl, int | float) or not 1 <= ttl <= 3600:
+            raise InvalidError(f"the TTL of a claim is 1 to 3,600 seconds, not {ttl!r}")
+        options += f",ttl={duration(ttl)}"
+    if min_nodes is not None:
+        if not isinstance(min_nodes, int):
+            raise InvalidError(f"min_nodes must be a whole number, not {min_nodes!r}")
+        options += f",min_nodes={min_nodes}"
+    return options
 
 
 def _reason_option(reason: str | None) -> str:

@@ -5,8 +5,10 @@ handled in the order of their arrival, so a pong confirms all earlier operations
 """
 
 import asyncio
+import contextlib
 import json
 import os
+import selectors
 import socket
 import weakref
 from collections import deque
@@ -18,6 +20,7 @@ from nats import errors
 from .._wire import logger
 from ..errors import DisconnectedError, from_refusal
 from .parser import Parser
+from .websocket import WebSocket
 
 CLOSE_SECONDS = 1
 """How long the node has to read the last operations of a connection that ends."""
@@ -123,6 +126,30 @@ class Session(asyncio.Protocol):
         else:
             self.ping(pong, operation)
         return pong
+
+    def round_trip_now(self, silence_max: float) -> bool:
+        """Makes a round trip while the event loop stands still, and handles the input up to its pong.
+
+        Returns False if the connection has ended, or if only the loop can use it. May raise `TimeoutError`.
+        """
+        transport = self.transport
+        if not transport or isinstance(transport, WebSocket) or transport.get_extra_info("sslcontext"):
+            return False
+        self.ping()
+        self._write_all()
+        if transport.is_closing() or transport.get_write_buffer_size():
+            return False
+        awaited = self.pings_sent
+        descriptor = transport.get_extra_info("socket").fileno()
+        with selectors.DefaultSelector() as selector, contextlib.suppress(ConnectionError):
+            selector.register(descriptor, selectors.EVENT_READ)
+            while self.pongs_received < awaited and not self.error:
+                if not selector.select(silence_max):
+                    raise TimeoutError
+                if not (data := os.read(descriptor, 1 << 18)):
+                    break
+                self.data_received(data)
+        return self.pongs_received >= awaited
 
     def ping(self, pong: asyncio.Future[None] | None = None, operation: Operation | None = None) -> None:
         self._pings.append((pong, operation))

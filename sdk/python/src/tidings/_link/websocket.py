@@ -33,10 +33,10 @@ async def connect(protocol: asyncio.Protocol, url: str, tls: ssl.SSLContext | No
             if isinstance(error, aiohttp.ClientResponseError) and error.status == HTTPStatus.MISDIRECTED_REQUEST:
                 raise HostRefusedError from error
             raise error if isinstance(error, OSError) else ConnectionError(str(error)) from error
-        protocol.connection_made(_WebSocket(protocol, socket, resources.pop_all()))
+        protocol.connection_made(WebSocket(protocol, socket, resources.pop_all()))
 
 
-class _WebSocket(asyncio.Transport):
+class WebSocket(asyncio.Transport):
     def __init__(self, protocol: asyncio.Protocol, socket: Any, resources: contextlib.AsyncExitStack) -> None:
         super().__init__({"socket": socket.get_extra_info("socket")})
         self._protocol = protocol

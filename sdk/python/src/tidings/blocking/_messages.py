@@ -53,6 +53,7 @@ class Claim(Reader[Message], Closing):
     fence: int
     held: bool
 
+    check = blocking(tidings.Claim.check)
     lost = blocking(tidings.Claim.lost)
     release = blocking(tidings.Claim.release)
 
