@@ -9,6 +9,7 @@ use tidings::{Pattern, Scope};
 use tokio::time::{Instant, sleep};
 
 use super::calls::{Call, FoundInbox, WAIT_SECONDS_MAX};
+use crate::common::job_options::widen;
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 use crate::mcp::format::job_arguments::{
     GetJobArguments, ReportJobArguments, SubmitJobArguments, TakeJobArguments,
@@ -275,7 +276,7 @@ fn options(given: &SubmitJobArguments) -> Result<JobOptions, ToolError> {
     Ok(JobOptions {
         key: given.key.clone(),
         attempts: attempts.unwrap_or(default.attempts),
-        ttl,
+        ttl: ttl.map_or(default.ttl, widen),
         deadline: convert("deadline_seconds", deadline)?,
         ..default
     })
