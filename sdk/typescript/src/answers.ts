@@ -39,7 +39,7 @@ export interface Claimant {
 }
 
 export interface ClaimWait {
-  code: "starting" | "holder_down" | "too_few_nodes" | "new_nodes" | "silent_node" | "unreachable_rival" | "other";
+  code: "starting" | "holder_down" | "no_majority" | "too_few_nodes" | "new_nodes" | "silent_node" | "unreachable_rival" | "other";
   until_ms?: number;
 }
 

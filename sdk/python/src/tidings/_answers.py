@@ -48,7 +48,16 @@ class Claimant(TypedDict):
 
 @final
 class ClaimWait(TypedDict):
-    code: Literal["starting", "holder_down", "too_few_nodes", "new_nodes", "silent_node", "unreachable_rival", "other"]
+    code: Literal[
+        "starting",
+        "holder_down",
+        "no_majority",
+        "too_few_nodes",
+        "new_nodes",
+        "silent_node",
+        "unreachable_rival",
+        "other",
+    ]
     until_ms: NotRequired[int]
 
 
