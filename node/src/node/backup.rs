@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, data_dir, fence_bound};
+use super::{Node, data_dir, fence_bound, quorum};
 use crate::core::atomic_file::replace_data_file;
 use crate::core::snapshot::SnapshotDisk;
 use crate::features::{history, kept};
@@ -120,6 +120,7 @@ impl fmt::Debug for SnapshotFile {
 /// If a file cannot be written.
 pub fn prepare_restored(data_dir: &Path, backed_up: Duration, now: Duration) -> io::Result<()> {
     replace_data_file(&data_dir.join(HISTORY_IS_INCOMPLETE), &[], 0o644)?;
+    replace_data_file(&data_dir.join(quorum::RESTORED), &[], 0o644)?;
     let elapsed = now.saturating_sub(backed_up);
     let advance = |name, in_units: fn(&Duration) -> u128, margin| {
         let path = data_dir.join(name);

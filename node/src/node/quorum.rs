@@ -58,8 +58,14 @@ impl Node {
         let search = Arc::clone(&self.inner.search);
         let seeds = self.config().seeds.clone();
         let began = Instant::now();
+        let dir = self.config().data_dir.as_ref();
+        let needs_peer =
+            dir.is_some_and(|dir| dir.join(RESTORED).exists()) && search.expects_peers();
         let reaches_seeds = move || {
             let nodes = membership.view().nodes();
+            if needs_peer && nodes.len() == 1 {
+                return false;
+            }
             // A seed may lead to a node that announces another address, for example through a load balancer.
             let answers = |addr: &SocketAddr| {
                 nodes.iter().any(|node| node.live && node.run.addr == *addr)
@@ -98,3 +104,6 @@ impl Node {
         }
     }
 }
+
+/// The file that marks a restored data directory. Its node has lost its vote, and its peers may be running without it.
+pub(super) const RESTORED: &str = "restored";

@@ -28,6 +28,8 @@ pub(crate) struct DefaultDataDir {
     /// How long a node that has the directory may take to end, before it counts as another node with the same
     /// settings. None for a node with a certificate, of which no second one may run.
     patience: Option<Duration>,
+    /// The settings of a cluster's member whose clients would take this node for it.
+    member: Option<PathBuf>,
 }
 
 /// Keeps other nodes with the same settings from choosing a directory, until it is dropped.
@@ -76,12 +78,29 @@ impl DefaultDataDir {
         };
         let patience = address.map_or(BRIEF_PATIENCE, |_| PATIENCE);
         let patience = settings.identity.is_none().then_some(patience);
-        Ok(Some(Self { path, patience }))
+        let member = fixed(config.client).filter(|_| settings.identity.is_none());
+        let member = member.map(|client| dir_of_start(&state, client));
+        let member = member.filter(|dir| dir.join("data").join(CLUSTER_RECORD).exists());
+        let member = member
+            .map(|dir| dir.join(SETTINGS))
+            .filter(|settings| settings.exists());
+        Ok(Some(Self {
+            path,
+            patience,
+            member,
+        }))
     }
 
     /// Creates the directory. If another node with the same settings runs there, for example in another network
     /// namespace or on a port that the system has chosen, it takes the first free one of `DIR.2`, `DIR.3` and so on.
     pub(crate) async fn reserve(self) -> anyhow::Result<(PathBuf, Reservation)> {
+        if let Some(settings) = &self.member {
+            bail!(
+                "this address belongs to a member of a cluster, whose clients would find neither their data nor their \
+                 claims here; run that node with --config {}, or give this one a --data-dir",
+                settings.display()
+            );
+        }
         let mut dir = self.path.clone();
         for next in 2_u32.. {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
@@ -144,14 +163,18 @@ fn settings_of(state: &StateDir) -> PathBuf {
 
 /// Returns the data directory of `tidings start` at this address, unless that node has other settings or a cluster.
 fn of_start(state: &StateDir, client: SocketAddr, file: Option<&Path>) -> Option<PathBuf> {
-    let dir = match Some(client) == Config::default().client {
-        true => state.path.clone(),
-        false => state.of_further_node(client),
-    };
+    let dir = dir_of_start(state, client);
     let settings = dir.join(SETTINGS);
     let has_other_settings = settings.exists() && file != Some(&settings);
     let data = dir.join("data");
     (!has_other_settings && !data.join(CLUSTER_RECORD).exists()).then_some(data)
+}
+
+fn dir_of_start(state: &StateDir, client: SocketAddr) -> PathBuf {
+    match Some(client) == Config::default().client {
+        true => state.path.clone(),
+        false => state.of_further_node(client),
+    }
 }
 
 /// A node keeps its data when its port is opened to other machines.

@@ -73,6 +73,7 @@ const OTHER_DATA: &[&str] = &[
     "holders.json",
     "jobs.repairing",
     "jobs.reserve",
+    "restored",
     "vote",
 ];
 const OTHER_PREFIXES: &[&str] = &["jobs.damaged-", "key-set-"];

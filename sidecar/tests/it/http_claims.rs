@@ -49,7 +49,7 @@ async fn holder_gets_the_messages_and_its_standby_follows_when_it_closes() {
     drop(holder);
     assert!(standby.expect("held").await["fence"].as_u64() > fence);
     assert_eq!(script.post(&renew, "").await.0, 404);
-    for query in ["min_node=2", "ttl=0s", "min_nodes=2&ttl=1h"] {
+    for query in ["min_node=2", "ttl=0s", "min_nodes=2000"] {
         let path = format!("/v1/topics/planner/claims?{query}");
         assert_eq!(script.post(&path, "").await.0, 400, "{query}");
     }

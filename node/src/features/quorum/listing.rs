@@ -33,7 +33,7 @@ impl Voters {
         let cause = match self.voters.len() {
             _ if self.has_majority => return None,
             0 => "this node has not found the voters of its cluster".to_owned(),
-            count => format!("of {count} voters, this node misses {}", missing.join(", ")),
+            _ => format!("this node misses {}", missing.join(", ")),
         };
         Some(format!(
             "claims and serial jobs wait for a majority: {cause}; {GIVE_UP}"
@@ -42,5 +42,4 @@ impl Voters {
 }
 
 /// The advice that goes with every wait for a majority.
-pub(crate) const GIVE_UP: &str =
-    "if the missing nodes are lost for good, run `tidings voters --give-up-missing`";
+pub(crate) const GIVE_UP: &str = "bring the missing nodes back, or run `tidings voters --give-up-missing` if they are lost for good";

@@ -111,8 +111,10 @@ impl Participant {
         self.renewals.want(work, until);
     }
 
-    /// Gives the lease back. `work` is what may go on without this node.
-    pub(crate) fn retire(&mut self, work: Work) {
+    /// Gives up the vote and the lease. `work` is what may go on without this node.
+    pub(crate) fn leave(&mut self, work: Work, now: Instant) {
+        self.is_leaving = true;
+        self.peers.note_departure(now);
         self.renewals.retire(work);
     }
 
@@ -281,7 +283,7 @@ impl Participant {
 
     fn learn(&mut self, peer: &Run, sender: Introduction, now: Instant) {
         if *peer != self.run {
-            self.peers.learn(peer, sender.profile, sender.roll);
+            self.peers.learn(peer, sender.profile, sender.roll, now);
         }
         if let Some((roll, lessees)) = sender.news {
             self.adopt(roll, lessees, now);

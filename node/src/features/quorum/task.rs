@@ -167,8 +167,7 @@ impl State {
                 self.waiting.push(done);
             }
             Input::Leave(work, done) => {
-                self.participant.is_leaving = true;
-                self.participant.retire(work);
+                self.participant.leave(work, Instant::now());
                 self.waiting.push(done);
             }
         }

@@ -71,7 +71,11 @@ pub(super) struct Client {
     /// delivery for an ended subscription does not count for a new one with the same `sid`.
     pub(super) subscriptions: FxHashMap<u64, Subscription>,
     /// Tags by `sid`, the client's own name for a subscription.
-    tags: HashMap<Box<str>, u64>,
+    #[expect(
+        clippy::box_collection,
+        reason = "it keeps the connection's task in a smaller size class"
+    )]
+    tags: Box<HashMap<Box<str>, u64>>,
     last_tag: u64,
     /// The metadata that the client has sent for a subscription that it has yet to make.
     next_metadata: NextMetadata,
@@ -131,7 +135,7 @@ impl Client {
             options,
             peer: peer.map(Box::new),
             subscriptions: FxHashMap::default(),
-            tags: HashMap::new(),
+            tags: Box::default(),
             last_tag: 0,
             next_metadata: NextMetadata::default(),
             last_inbox: 0,

@@ -110,6 +110,20 @@ fn each_node_of_a_user_finds_its_own_jobs_after_a_restart() {
 }
 
 #[test]
+fn node_does_not_run_alone_at_the_address_of_a_member() {
+    let home = tempfile::tempdir().unwrap();
+    let state = home.path().join("tidings");
+    std::fs::create_dir_all(state.join("data")).unwrap();
+    std::fs::write(state.join("data").join(tidings::config::CLUSTER_RECORD), "").unwrap();
+    std::fs::write(state.join("tidings.toml"), "").unwrap();
+    let refusal = said(&mut run_in(&home, &["--client=127.0.0.1:4222"]));
+    assert!(
+        refusal.contains("belongs to a member of a cluster"),
+        "{refusal}"
+    );
+}
+
+#[test]
 fn commands_find_the_default_directory_and_none_means_none() {
     let home = tempfile::tempdir().unwrap();
     let client = format!("{}:24301", own_ip());

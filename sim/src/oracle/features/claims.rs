@@ -427,7 +427,8 @@ impl Claims {
                 let answering = truth
                     .running()
                     .filter(|run| self.contacts.were_connected(claim.run, *run, since..now));
-                let is_uncertain = claim.held.is_none() && claim.entered < self.certain_from(claim);
+                let is_uncertain =
+                    claim.held.is_none() && claim.entered < self.certain_from(claim, truth);
                 (is_uncertain
                     || since < truth.majority_from
                     || since < self.contacts.sound_from
@@ -446,7 +447,7 @@ impl Claims {
         let mut ready = self.contacts.last_start + self.contacts.search_time(truth);
         if claim.plan.needs_majority() {
             ready = ready.max(truth.majority_from);
-            ready = ready.max(self.certain_from(claim) * u32::from(claim.resumes.is_none()));
+            ready = ready.max(self.certain_from(claim, truth) * u32::from(claim.resumes.is_none()));
         }
         let rivals = self
             .rivals(claim)
@@ -461,7 +462,7 @@ impl Claims {
 
     /// Returns the time from which the voters know what absent nodes may hold. A crashed node stays a rival for a
     /// moment. After a second fault, the witnesses of its claims may be gone.
-    fn certain_from(&self, claim: &History) -> Duration {
+    fn certain_from(&self, claim: &History, truth: &GroundTruth) -> Duration {
         let Contacts {
             first_end,
             last_end: Some(last_end),
@@ -476,7 +477,14 @@ impl Claims {
             first_end == Some(last_end) && last_start < last_end && sound_from.is_zero();
         match is_only_fault {
             true => last_end + CATCHING_UP + RENEWAL,
-            false => last_end.max(last_start).max(sound_from) + memory_for(&claim.plan) + RENEWAL,
+            false => {
+                last_end
+                    .max(last_start)
+                    .max(sound_from)
+                    .max(truth.majority_from)
+                    + memory_for(&claim.plan)
+                    + RENEWAL
+            }
         }
     }
 

@@ -145,7 +145,7 @@ fn wanted_voters(vote: &Vote, roll: &Roll, peers: &Peers, now: Instant) -> Optio
     if let Some((_, voters)) = &vote.accepted {
         return Some(voters.clone());
     }
-    if !peers.is_proposer(roll) {
+    if !peers.is_proposer(roll) || peers.awaits_departures(now) {
         return None;
     }
     let next = roll.followed_by(peers.next_voters(Some(roll), |node| peers.may_return(node, now)));

@@ -21,6 +21,8 @@ pub(super) struct Peers {
     hash: u64,
     /// When each node went missing, until it has been missing for [`ABSENCE_MIN`].
     went_missing: BTreeMap<NodeId, Instant>,
+    /// Until when nodes that are leaving keep their votes.
+    leaving_until: Instant,
     started: Instant,
 }
 
@@ -51,6 +53,7 @@ impl Peers {
             runs: Vec::new(),
             hash: 0,
             went_missing: BTreeMap::new(),
+            leaving_until: now,
             started: now,
         };
         peers.set(Vec::new(), now);
@@ -135,7 +138,29 @@ impl Peers {
         peer.filter(|peer| peer.incarnation == run.1)
     }
 
-    pub(super) fn learn(&mut self, run: &Run, profile: Profile, roll: Option<RollId>) {
+    /// Lets the nodes that are leaving keep their votes for a moment. If all nodes stop at once, the voters then stay
+    /// as they are, and any majority of them can start again.
+    pub(super) fn note_departure(&mut self, now: Instant) {
+        self.leaving_until = now + DEPARTURE_WAIT;
+    }
+
+    pub(super) fn awaits_departures(&self, now: Instant) -> bool {
+        now < self.leaving_until
+    }
+
+    pub(super) fn learn(
+        &mut self,
+        run: &Run,
+        profile: Profile,
+        roll: Option<RollId>,
+        now: Instant,
+    ) {
+        let known = self.get_mut(run).and_then(|peer| peer.profile);
+        if known.is_some_and(|known| known.may_vote && known.version < profile.version)
+            && !profile.may_vote
+        {
+            self.note_departure(now);
+        }
         if let Some(peer) = self.get_mut(run) {
             peer.roll = peer.roll.max(roll);
             if peer
@@ -194,7 +219,9 @@ impl Peers {
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let greetings = self.by_name.values().filter_map(|peer| peer.greet_at);
         let absences = self.went_missing.values().map(|at| *at + ABSENCE_MIN);
-        let all = greetings.chain(absences).chain([self.started + SEARCH]);
+        let all = greetings
+            .chain(absences)
+            .chain([self.started + SEARCH, self.leaving_until]);
         all.filter(|at| *at > now).min()
     }
 
@@ -299,4 +326,5 @@ impl Peers {
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
 /// How long a node that has just started gives the voters to appear.
 const SEARCH: Duration = Duration::from_secs(3);
+const DEPARTURE_WAIT: Duration = Duration::from_millis(200);
 const GREETING_PAUSE: Duration = Duration::from_millis(10);

@@ -49,8 +49,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
 }
 
 fn majority(problem: &str) -> Finding {
-    fine("voters", format!("The {problem}."))
-        .fail("Bring the missing nodes back. `tidings voters` lists them.")
+    fine("voters", format!("The {problem}.")).fail("`tidings voters` lists the voters.")
 }
 
 fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {

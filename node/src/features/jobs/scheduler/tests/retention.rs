@@ -7,7 +7,7 @@ fn job_without_a_ttl_waits_for_its_worker() {
     for _ in 0..3 {
         cluster.pass(400 * DAY);
     }
-    cluster.add_worker(1, 1);
+    cluster.add_worker(0, 1);
     assert_eq!(cluster.state(0, id), Some(JobState::Running));
 }
 
