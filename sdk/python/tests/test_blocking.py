@@ -257,4 +257,6 @@ def test_claim_outside_a_with_statement_lasts_until_its_release(agent):
         stack.enter_context(agent.claim("stacked"))
         gc.collect()
         assert len(agent.claims()) == 4
-    assert len(agent.claims()) == 3
+    deadline = time.monotonic() + PATIENCE
+    while len(agent.claims()) != 3:  # The list follows a release by a moment.
+        assert time.monotonic() < deadline

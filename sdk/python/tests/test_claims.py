@@ -101,6 +101,7 @@ async def test_extensions_keep_a_claim_while_the_node_answers_no_ping(servers, m
     clock = SimpleNamespace(monotonic=lambda: now)
     now = 0
     monkeypatch.setattr("tidings._leases.time", clock)
+    monkeypatch.setattr("tidings._claims.time", clock)
     async with tidings.connect(servers[0]) as agent:
         notified, other = [await agent.claim(topic, ttl=LONG) for topic in ("extended.a", "extended.b")]
         # Real backpressure would have to last for seconds, so the test adds the node's notices to the input.

@@ -667,7 +667,9 @@ impl Arbiter {
     fn find_wait(&self, key: ClaimKey, ticket: &Ticket, may_review: bool) -> Option<ClaimWait> {
         let claim = &self.claims[&key];
         let min = claim.terms.min_nodes;
-        let obstacle = claim.awaits_lease_since.and(self.check_lease(ticket).err());
+        let is_overdue = |since: &Instant| self.now >= *since + EXPLANATION_DELAY;
+        let awaited_since = claim.awaits_lease_since.filter(is_overdue);
+        let obstacle = awaited_since.and(self.check_lease(ticket).err());
         let orphan_end = self
             .competitors(key, ticket)
             .filter_map(Entry::orphan_end)
@@ -682,15 +684,13 @@ impl Arbiter {
             (WaitCode::SilentNode, None)
         } else if claim.has_unreachable_rival {
             (WaitCode::UnreachableRival, None)
-        } else if let Some(obstacle) = obstacle {
-            match obstacle {
+        } else {
+            match obstacle? {
                 Obstacle::NoMajority => (WaitCode::NoMajority, None),
                 Obstacle::UnaskedNode => (WaitCode::SilentNode, None),
                 Obstacle::UnreachableRival => (WaitCode::UnreachableRival, None),
                 Obstacle::UnknownWork(end) => (WaitCode::HolderDown, Some(end - self.now)),
             }
-        } else {
-            return None;
         };
         let until_ms = time_left.map(|time| (self.unix + time).as_millis() as u64);
         Some(ClaimWait { code, until_ms })

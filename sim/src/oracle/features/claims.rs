@@ -432,8 +432,8 @@ impl Claims {
                 (is_uncertain
                     || since < truth.majority_from
                     || since < self.contacts.sound_from
-                    || answering.count() < claim.plan.min_nodes)
-                    .then_some("claim without its majority")
+                    || answering.count() < claim.plan.min_nodes.max(truth.hosts.len() / 2 + 1))
+                .then_some("claim without its majority")
             }
             _ => None,
         }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use tidings_bounds::accounts::{Account, Accounts, Capacity, Charge, Refusal, Resource};
 use tidings_identity::NodeId;
+use tokio::time::Instant;
 
 use self::line::Line;
 use self::majority::{Turns, may_have_forgotten};
@@ -34,7 +35,7 @@ use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::search::Sweep;
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::{Place, Queue};
-use crate::features::quorum::lease::Obstacle;
+use crate::features::quorum::lease::{FRESH, Obstacle};
 
 #[derive(Default)]
 pub(super) struct Serial {
@@ -60,7 +61,9 @@ pub(super) struct Serial {
     working: BTreeSet<NodeId>,
     /// Whether the lease has allowed turns at the last review.
     has_consent: bool,
-    /// Whether the node has wanted a majority at the last review, and has had none.
+    /// Since when jobs have waited for a majority.
+    awaits_majority_since: Option<Instant>,
+    /// Whether that wait is longer than the voters need to answer.
     pub(super) lacks_majority: bool,
     /// The number of this node's jobs that are running.
     running: usize,
@@ -298,6 +301,7 @@ impl Serial {
             self.unreviewed.clear();
             self.awaiting_round.clear();
             self.has_consent = false;
+            self.awaits_majority_since = None;
             return Ok(());
         }
         self.follow_absent_nodes(ledger);
@@ -365,8 +369,12 @@ impl Serial {
             round_trips: &self.round_trips,
         };
         let consent = ledger.moment.lease.may_begin(&turns, ledger.moment.now);
-        self.lacks_majority =
-            consent == Err(Obstacle::NoMajority) && !self.awaiting_round.is_empty();
+        let now = ledger.moment.now;
+        let waits = consent == Err(Obstacle::NoMajority) && !self.awaiting_round.is_empty();
+        self.awaits_majority_since = waits.then(|| self.awaits_majority_since.unwrap_or(now));
+        self.lacks_majority = self
+            .awaits_majority_since
+            .is_some_and(|since| now >= since + FRESH);
         let has_consent = consent.is_ok() && ledger.knows_peers();
         let had_consent = std::mem::replace(&mut self.has_consent, has_consent);
         // An absent node may have begun jobs after the last round, while it was this node's rival.

@@ -126,7 +126,12 @@ impl Serial {
         let is_doubled = |job: &History| {
             job.may_have_twin(faults, truth) || faults.has_restored_since(job.submits[0].at)
         };
-        truth.may_have_two_majorities() || is_doubled(job) || is_doubled(other)
+        // Once a job has ended, only its owner's memory holds the key for an agent that is between two nodes.
+        let is_astray = |run: &Run| run.moves.is_some() && !faults.was_calm(run.began..truth.at);
+        other.may_be_withdrawn() && other.runs.iter().any(is_astray)
+            || truth.may_have_two_majorities()
+            || is_doubled(job)
+            || is_doubled(other)
     }
 
     fn may_be_overtaken(&self, job: &History, faults: &Faults, truth: &GroundTruth) -> bool {
