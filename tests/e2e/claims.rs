@@ -130,19 +130,27 @@ async fn claim_with_min_nodes_outlasts_a_connection_that_a_proxy_closes() -> Res
 #[tokio::test(flavor = "multi_thread")]
 async fn claim_that_waits_for_a_majority_names_the_command_that_ends_the_wait() -> Result<()> {
     let cluster = Cluster::up(2)?;
-    let voters = |flags: &[&str]| {
+    let voters = |number, flags: &[&str]| {
         let mut command = Command::new(binary());
         command
-            .args(["voters", "--http", &cluster.node(2)?.http])
+            .args(["voters", "--http", &cluster.node(number)?.http])
             .args(flags);
         Program::start(command)?.finish()
     };
     wait_until("both nodes vote", async || {
-        voters(&[]).is_ok_and(|list| list.matches("present").count() == 2)
+        let is_whole = |list: String| list.matches("present").count() == 2;
+        [1, 2]
+            .iter()
+            .all(|number| voters(*number, &[]).is_ok_and(is_whole))
     })
     .await;
-    cluster.kill("n1")?;
-    let mut claim = Claim::at(&cluster, 2, "explain=true.planner").await?;
+    let list = voters(1, &[])?;
+    let (older, younger) = match list.find("n1") < list.find("n2") {
+        true => ("n1", 2),
+        false => ("n2", 1),
+    };
+    cluster.kill(older)?;
+    let mut claim = Claim::at(&cluster, younger, "explain=true.planner").await?;
     let reason = loop {
         let wait = claim.notice("waiting").await?;
         if wait["code"] == "no_majority" {
@@ -153,12 +161,15 @@ async fn claim_that_waits_for_a_majority_names_the_command_that_ends_the_wait() 
         reason.contains("`tidings voters --give-up-missing`"),
         "{reason}"
     );
-    let list = voters(&[])?;
-    ensure!(list.contains("this node misses n1"), "{list}");
-
-    let list = voters(&["--give-up-missing"])?;
+    let list = voters(younger, &[])?;
     ensure!(
-        !list.contains("n1") && list.contains("has a majority"),
+        list.contains(&format!("this node misses {older}")),
+        "{list}"
+    );
+
+    let list = voters(younger, &["--give-up-missing"])?;
+    ensure!(
+        !list.contains(older) && list.contains("has a majority"),
         "{list}"
     );
     claim.held().await?;
