@@ -34,7 +34,7 @@ pub(crate) struct ChangeArgs {
     #[arg(long, requires = "all", conflicts_with = "keep_schedules")]
     include_schedules: bool,
     /// With --all: leave schedules as they are, which is the default
-    #[arg(long, requires = "all", hide = true)]
+    #[arg(long, requires = "all")]
     keep_schedules: bool,
     /// Print the job or the counts as JSON
     #[arg(long)]

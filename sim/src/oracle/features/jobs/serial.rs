@@ -126,9 +126,13 @@ impl Serial {
         let is_doubled = |job: &History| {
             job.may_have_twin(faults, truth) || faults.has_restored_since(job.submits[0].at)
         };
-        // Once a job has ended, only its owner's memory holds the key for an agent that is between two nodes.
-        let is_astray = |run: &Run| run.moves.is_some() && !faults.was_calm(run.began..truth.at);
-        other.may_be_withdrawn() && other.runs.iter().any(is_astray)
+        // While an agent is between two nodes, only the job's record holds its key, or after its end the owner's memory.
+        let is_astray = |run: &Run| {
+            let may_be_forgotten =
+                other.may_be_withdrawn() || faults.has_lost_store(run.began, truth);
+            run.moves.is_some() && may_be_forgotten && !faults.was_calm(run.began..truth.at)
+        };
+        other.runs.iter().any(is_astray)
             || truth.may_have_two_majorities()
             || is_doubled(job)
             || is_doubled(other)
