@@ -29,7 +29,7 @@ use crate::cli::setup::{moving, settings_file};
 /// The command overwrites nothing, and does not start the node. The original node must never run again.
 ///
 /// If a peer of the node still runs, the backup's jobs are left out, because the cluster has their present state.
-/// If none answers, choose with --with-jobs or --no-jobs.
+/// If none answers, they are restored.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// The backup, or `-` for standard input
@@ -79,11 +79,6 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         files::remove(&staged_data.join(JOBS))?;
     } else {
         merge_peer_stores(&staging, &manifest).context("nothing is restored")?;
-        ensure!(
-            args.with_jobs || peers.is_empty() || count_unfinished(&staged_data).unwrap_or(0) == 0,
-            "nothing is restored, because the backup has unfinished jobs, and no peer of the node answers; add \
-             --with-jobs if the cluster has lost its data, or --no-jobs if the peers have kept theirs"
-        );
     }
     let backed_up = Duration::from_millis(manifest.unix_ms);
     let now = SystemNet.unix_time();

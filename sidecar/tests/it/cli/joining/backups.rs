@@ -343,8 +343,7 @@ fn one_backup_restores_the_jobs_of_a_cluster_that_has_lost_all_machines() {
     (1..=3).for_each(|n| fs::remove_dir_all(machines.dir(n)).unwrap());
 
     let restore = ["restore", &file, "--dir", &machines.dir(1)];
-    assert!(complaint(tidings(&restore)).contains("--with-jobs"));
-    printed(&[&restore[..], &["--with-jobs"]].concat());
+    printed(&restore);
     let first = Node::of(machines.run(1));
     let second = Node::of(machines.join(4, &machines.token(&[])));
     has_links(&second, 1);
