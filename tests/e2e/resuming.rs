@@ -6,8 +6,8 @@ use tidings_tests::{Cluster, Program, tidings};
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_and_serial_job_run_once_through_a_drain_and_a_crash() -> Result<()> {
     // Within this test, only the commands themselves can end their connections to the draining node.
-    // The two nodes that remain are a majority, whichever is the oldest.
-    let cluster = Cluster::with_config(4, "[gateway]\nlame_duck_duration = '1h'")?;
+    // The crash may come before the drained node has given up its vote, so three nodes must remain.
+    let cluster = Cluster::with_config(5, "[gateway]\nlame_duck_duration = '1h'")?;
     let nodes = cluster.nodes()?;
     let servers: Vec<_> = nodes.iter().map(|node| node.client.as_str()).collect();
     let start = |servers: &[&str], arguments: &[&str]| {
