@@ -9,7 +9,7 @@ async fn leader_and_serial_job_run_once_through_a_drain_and_a_crash() -> Result<
     // The crash may come before the drained node has given up its vote, so three nodes must remain.
     let cluster = Cluster::with_config(5, "[gateway]\nlame_duck_duration = '1h'")?;
     let nodes = cluster.nodes()?;
-    let servers: Vec<_> = nodes.iter().map(|node| node.client.as_str()).collect();
+    let servers: Vec<_> = nodes[..3].iter().map(|node| node.client.as_str()).collect();
     let start = |servers: &[&str], arguments: &[&str]| {
         let mut command = tidings(arguments);
         command.env("TIDINGS_SERVER", servers.join(","));

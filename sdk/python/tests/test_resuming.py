@@ -169,7 +169,7 @@ async def test_agent_that_closes_in_an_outage_delivers_its_answer_and_frees_its_
 
 async def test_answer_and_release_that_the_node_has_not_read_are_repeated(tmp_path):
     has_begun, may_end, has_ended = (asyncio.Event() for _ in range(3))
-    with cluster(tmp_path, 2) as (n1, n2):
+    with cluster(tmp_path, 3) as (n1, n2, _):
         async with tidings.connect([n1.client, n2.client]) as agent, tidings.connect(n2.client) as boss:
 
             @agent.worker("work")
@@ -200,7 +200,7 @@ async def test_job_that_was_cancelled_during_the_outage_is_stopped(tmp_path):
     async def token():
         await may_connect.wait()
 
-    with cluster(tmp_path, 2) as (n1, n2):
+    with cluster(tmp_path, 3) as (n1, n2, _):
         async with tidings.connect([n1.client, n2.client], token=token) as agent, tidings.connect(n2.client) as boss:
             job = await begin(agent, work, boss)
             may_connect.clear()

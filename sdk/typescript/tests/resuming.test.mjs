@@ -45,7 +45,7 @@ for (const [event, size, signal] of [
   ["a restart of its only node", 1, "SIGTERM"],
   ["a drain that does not wait for it", 2, "SIGUSR2"],
   ["a stop of its node", 2, "SIGTERM"],
-  ["a crash of its node", 2, "SIGKILL"],
+  ["a crash of its node", 3, "SIGKILL"],
 ]) {
   test(`work goes on through ${event}`, async (t) => {
     // The long hold shows that a reader does not wait for the end of the former stream.
@@ -120,7 +120,7 @@ test("a handler that ends during an outage has its output and its result deliver
 });
 
 test("an answer and a release that the node has not read are repeated", async (t) => {
-  const [home, other] = await NodeProcess.cluster(2);
+  const [home, other] = await NodeProcess.cluster(3);
   const agent = await agentFor(t, [home.address, other.address]);
   const peer = await agentFor(t, other.address);
   const claim = await agent.claim("desk", LONG);
