@@ -32,7 +32,7 @@ pub(crate) struct LeasedGroup {
     watchdog: Watchdog,
 }
 
-/// What a watchdog does to its session.
+/// The action that a watchdog takes on its session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overdue {
     Kill,

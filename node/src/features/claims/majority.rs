@@ -1,4 +1,4 @@
-//! What a claim needs of the [quorum](crate::features::quorum).
+//! The conditions under which a claim may be granted, for the [quorum](crate::features::quorum).
 
 use std::time::Duration;
 

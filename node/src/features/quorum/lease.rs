@@ -1,4 +1,4 @@
-//! What the voters' last confirmations allow this node to do.
+//! Decides from the voters' last confirmations whether this node may do exclusive work.
 //!
 //! A node may *continue* its exclusive work for [`LEASE`] after a majority has confirmed it. To *begin* work, it needs
 //! fresher confirmations, and must be able to ask every other lessee, or a witness of it, what that lessee is doing.

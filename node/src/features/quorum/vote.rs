@@ -1,4 +1,4 @@
-//! What one node has promised and confirmed. It is the acceptor of Paxos, for the choice of the next roll.
+//! The promises and confirmations of one node. It is the acceptor of Paxos, for the choice of the next roll.
 //!
 //! These invariants hold:
 //!

@@ -70,7 +70,7 @@ pub(crate) enum Kind {
     Renew,
 }
 
-/// What has become of a question.
+/// The result of a question.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Answered(Box<QuorumAnswer>),

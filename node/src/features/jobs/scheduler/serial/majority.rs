@@ -1,4 +1,4 @@
-//! What a turn needs of the [quorum](crate::features::quorum).
+//! The conditions under which a serial job may get its turn, for the [quorum](crate::features::quorum).
 
 use std::time::Duration;
 
