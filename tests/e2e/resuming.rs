@@ -5,11 +5,11 @@ use tidings_tests::{Cluster, Program, tidings};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_and_serial_job_run_once_through_a_drain_and_a_crash() -> Result<()> {
-    // One of three nodes remains, so the claims do without a majority.
     // Within this test, only the commands themselves can end their connections to the draining node.
-    let cluster = Cluster::with_config(3, "[gateway]\nlame_duck_duration = '1h'")?;
+    // The crash may come before the drained node has given up its vote, so three nodes must remain.
+    let cluster = Cluster::with_config(5, "[gateway]\nlame_duck_duration = '1h'")?;
     let nodes = cluster.nodes()?;
-    let servers: Vec<_> = nodes.iter().map(|node| node.client.as_str()).collect();
+    let servers: Vec<_> = nodes[..3].iter().map(|node| node.client.as_str()).collect();
     let start = |servers: &[&str], arguments: &[&str]| {
         let mut command = tidings(arguments);
         command.env("TIDINGS_SERVER", servers.join(","));
@@ -22,14 +22,7 @@ async fn leader_and_serial_job_run_once_through_a_drain_and_a_crash() -> Result<
     );
     let mut leader = start(
         &servers,
-        &[
-            "claim",
-            "leader",
-            "--ttl=10m",
-            "--min-nodes=1",
-            "--run",
-            &program,
-        ],
+        &["claim", "leader", "--ttl=10m", "--run", &program],
     )?;
     let mut worker = start(
         &servers,
@@ -43,14 +36,7 @@ async fn leader_and_serial_job_run_once_through_a_drain_and_a_crash() -> Result<
     worker.wait_for_output("began").await?;
     let standby = start(
         &servers[2..],
-        &[
-            "claim",
-            "leader",
-            "--ttl=10m",
-            "--min-nodes=1",
-            "--",
-            "true",
-        ],
+        &["claim", "leader", "--ttl=10m", "--", "true"],
     )?;
 
     nodes[0].drain()?;

@@ -485,7 +485,8 @@ impl Arbiter {
         }
     }
 
-    /// Removes the orphans and local tickets of claims that other tickets have resumed. Live peers remove their own.
+    /// Removes the earlier tickets of resumed claims. That includes those of live peers: a peer may have crashed
+    /// unnoticed, and its ticket would become an orphan after the claim has been released.
     fn drop_replaced(&mut self, name: &Name) {
         let line = self.lines.of(name);
         let holders = line
@@ -497,7 +498,7 @@ impl Arbiter {
                 let later = holders
                     .clone()
                     // After a partition, the greater number may belong to the earlier of two resumptions.
-                    .filter(|later| later.is_witnessed || !earlier.is_orphan())
+                    .filter(|later| later.is_witnessed || earlier.is_local())
                     .find(|later| later.ticket.continues(&earlier.ticket))?;
                 Some((earlier.origin, earlier.ticket.id, later.ticket.claimant()))
             })
@@ -508,7 +509,7 @@ impl Arbiter {
                 self.release((session, id));
             }
             self.lines
-                .remove(name, |entry| entry.is_orphan() && entry.ticket.id == id);
+                .remove(name, |entry| !entry.is_local() && entry.ticket.id == id);
         }
     }
 

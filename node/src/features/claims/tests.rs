@@ -401,3 +401,27 @@ fn ticket_from_the_other_side_of_a_partition_removes_no_orphan() {
         assert_eq!(host.arbiter.force_release(&name(), None), orphans);
     }
 }
+
+#[test]
+fn crash_that_is_noticed_after_a_resumption_and_a_release_leaves_no_orphan() {
+    let now = Instant::now();
+    let [mut host, mut crashed, mut other] = [0, 1, 2].map(|index| Host::start(index, 1, now));
+    let options = ClaimOptions {
+        mark: Some(ResumeKey::new("a secret of 16 bytes").unwrap().0),
+        resumes: Some(7),
+        ..ClaimOptions::default()
+    };
+    let [_, later] = [(&mut crashed, 1), (&mut other, 2)].map(|(peer, number)| {
+        host.arbiter.peer_up(peer.run.clone());
+        let key = (1, MemberId::from_bytes([number; 16]));
+        let mut ticket = peer.arbiter.enter(key, &name(), None, &options).unwrap();
+        host.arbiter.add_ticket(name(), ticket.clone());
+        ticket.terms.fence = Some(7);
+        ticket.terms.number = number.into();
+        host.arbiter.add_ticket(name(), ticket.clone());
+        ticket
+    });
+    host.arbiter.remove_ticket(name(), &later.node, later.id);
+    host.arbiter.peer_down(&crashed.key(), false);
+    assert!(!host.arbiter.force_release(&name(), None));
+}
