@@ -260,18 +260,16 @@ impl Peers {
             && founder().is_some_and(|(node, _)| *node == self.this_node)
     }
 
-    /// Whether this node is the one that changes the roll: the oldest present voter, and if possible one that stays.
+    /// Whether this node changes the roll. A voter that is leaving proposes its own removal, because another proposer
+    /// may have crashed unnoticed. If no voter is leaving, the oldest present one proposes.
     pub(super) fn is_proposer(&self, roll: &Roll) -> bool {
-        let present = roll
-            .voters
-            .iter()
-            .filter(|voter| self.find(voter).is_some());
-        let is_leaving = |voter: &&Voter| {
-            let profile = self.by_name[&voter.node].profile;
-            profile.is_some_and(|profile| !profile.may_vote)
+        let voters = roll.voters.iter();
+        let present = voters.filter(|voter| self.find(voter).is_some());
+        let is_staying = |node: &&NodeId| {
+            let profile = self.by_name[*node].profile;
+            profile.is_some_and(|profile| profile.may_vote)
         };
-        let proposer = present.min_by_key(is_leaving);
-        proposer.is_some_and(|voter| voter.node == self.this_node)
+        present.map(|voter| &voter.node).min_by_key(is_staying) == Some(&self.this_node)
     }
 
     /// Returns the present nodes that may vote, and the missing voters that `is_kept` selects.
