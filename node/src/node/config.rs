@@ -48,6 +48,11 @@ pub struct Config {
     /// later incarnation than the node would choose ([`Node::outdated`](crate::Node::outdated)).
     /// Default 0: the wall clock or the data directory decides.
     pub incarnation_min: u64,
+    /// Set it if you know from outside the data directory that this node has had peers. A node that has lost that
+    /// directory then waits for a peer before it grants claims, even without seeds. Default false. The sidecar sets it
+    /// on a node through which others have joined.
+    #[serde(skip)]
+    pub has_had_peers: bool,
     /// How long a graceful leave may take before the node stops regardless. Default
     /// 5 s, at most 10 min.
     pub drain: Time<0, 600_000>,
@@ -72,6 +77,7 @@ impl Default for Config {
             seeds: Vec::new(),
             data_dir: None,
             incarnation_min: 0,
+            has_had_peers: false,
             drain: Time::of_ms::<5_000>(),
             gossip: tidings_membership::Config::default(),
             links: tidings_transport::Config::default(),

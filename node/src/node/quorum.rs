@@ -59,8 +59,8 @@ impl Node {
         let seeds = self.config().seeds.clone();
         let began = Instant::now();
         let dir = self.config().data_dir.as_ref();
-        let needs_peer =
-            dir.is_some_and(|dir| dir.join(RESTORED).exists()) && search.expects_peers();
+        let is_restored = dir.is_some_and(|dir| dir.join(RESTORED).exists());
+        let needs_peer = self.config().has_had_peers || is_restored && search.expects_peers();
         let reaches_seeds = move || {
             let nodes = membership.view().nodes();
             if needs_peer && nodes.len() == 1 {

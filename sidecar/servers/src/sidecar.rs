@@ -93,7 +93,11 @@ impl Sidecar {
         let listeners = BoundListeners::bind(&config).await?;
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
-        let node = Node::start_guarded_with(config.node.clone(), options, identity).await?;
+        let mut node_config = config.node.clone();
+        if let (Some(dir), Some(identity)) = (&config.tls_dir, &identity) {
+            node_config.has_had_peers |= join::Issuer::records_peers(dir, identity);
+        }
+        let node = Node::start_guarded_with(node_config, options, identity).await?;
         let unfinished = node.token().clone().drop_guard();
         let joins = joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;

@@ -9,7 +9,7 @@ use tidings::identity::{
     Authority, AuthorityError, Document, RevocationList, Revocations, Validity, ValidityError,
 };
 use tidings::policy::SignedPolicy;
-use tidings::{Node, NodeId};
+use tidings::{Identity, Node, NodeId};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -73,17 +73,20 @@ impl Issuer {
         store(dir, &Register::new(valid_for), false)
     }
 
+    /// Returns whether the directory has a readable register which shows that this node has lasting peers.
+    pub(crate) fn records_peers(dir: &Path, identity: &Identity) -> bool {
+        read_register(dir).is_ok_and(|register| register.has_lasting_peer(identity))
+    }
+
     /// Reads the authority and its register.
     pub fn open(dir: &Path) -> Result<Self, IssuerError> {
         let lock = files::lock(dir)?;
         let (authority, revoked) = read_authority(dir)?;
-        let path = dir.join(Self::FILE);
-        let register = fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?));
         Ok(Self {
             dir: dir.to_owned(),
             authority,
             revoked,
-            register: register.map_err(|error| FileError::Read(path, error))?,
+            register: read_register(dir)?,
             node: None,
             _lock: lock,
         })
@@ -285,6 +288,12 @@ pub(super) fn read_authority(
         return Err(IssuerError::KeyMissing(key));
     }
     Ok(files::read_authority(dir)?)
+}
+
+fn read_register(dir: &Path) -> Result<Register, FileError> {
+    let path = dir.join(Issuer::FILE);
+    let register = fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?));
+    register.map_err(|error| FileError::Read(path, error))
 }
 
 fn store(dir: &Path, register: &Register, force: bool) -> Result<(), IssuerError> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
-use tidings::NodeId;
+use tidings::{Identity, NodeId};
 
 use super::hex::{Hex, PublicKey};
 use super::messages::{Refusal, Request};
@@ -295,6 +295,18 @@ impl Register {
         let holder = self.nodes.get(node);
         holder.is_some_and(|holder| {
             holder.key.is_some() && !holder.is_revoked(facts.revoked_at(node))
+        })
+    }
+
+    /// Returns whether another node has joined, and is neither ephemeral nor revoked.
+    pub(super) fn has_lasting_peer(&self, identity: &Identity) -> bool {
+        self.nodes.iter().any(|(node, holder)| {
+            let lists = identity.revoked().iter();
+            let revoked_at = lists.filter_map(|list| list.revoked_at(node)).max();
+            node != identity.name()
+                && holder.key.is_some()
+                && holder.lease.is_none()
+                && !holder.is_revoked(revoked_at.map(|at| at.as_secs()))
         })
     }
 

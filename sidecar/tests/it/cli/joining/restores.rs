@@ -2,11 +2,12 @@
 
 use std::fs;
 
+use rustix::process::Signal;
 use tidings::identity::RevocationList;
 
 use super::{Machines, set_up, stop};
 use crate::cli::certificates::has_links;
-use crate::cli::process::{Node, until};
+use crate::cli::process::{Node, Running, output, text, tidings, until};
 
 const BACKUP: u16 = 9;
 
@@ -93,4 +94,26 @@ fn clone_does_not_displace_its_original_and_both_say_so() {
     let mut live = nodes.iter().filter(|node| node["live"] == true);
     let second = live.find(|node| node["node"] == "n2").unwrap();
     assert_eq!(second["addr"], machines.addr(2));
+}
+
+#[test]
+fn first_node_that_has_lost_its_vote_founds_no_second_cluster() {
+    let machines = Machines::new();
+    let first = machines.init(&[]);
+    let second = Node::of(machines.join(2, &machines.token(&[])));
+    until("both nodes vote", || {
+        text(&output(&["voters", "--http", &second.http]).stdout).contains("n1")
+            && text(&output(&["voters", "--http", &first.http]).stdout).contains("n2")
+    });
+    stop(first);
+    second.running.signal(Signal::STOP);
+    fs::remove_dir_all(machines.data(1, "")).unwrap();
+
+    let first = Node::of(machines.run(1));
+    let mut claim = tidings(&["claim", "planner", "--server", &first.client]);
+    claim.args(["--", "true"]);
+    let claim = Running::start(claim);
+    claim.has_said("--give-up-missing");
+    second.running.signal(Signal::CONT);
+    assert_eq!(claim.end().0, Some(0));
 }
