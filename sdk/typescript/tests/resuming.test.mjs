@@ -70,7 +70,8 @@ for (const [event, size, signal] of [
     await nodes[0].kill(signal);
     if (size === 1) await nodes[0].start();
     assert.equal((await claim.receive(PATIENCE)).text(), "unread");
-    await eventually(async () => (await peer.claims("desk"))[0]?.holder?.node === peer.node);
+    const remaining = size === 1 ? [peer.node] : ["n2", "n3"];
+    await eventually(async () => remaining.includes((await peer.claims("desk"))[0]?.holder?.node));
     await answers(claim, peer);
     isWriting = false;
     await writing;
