@@ -33,7 +33,7 @@ pub(crate) fn known_peers(data_dir: &Path) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// The directory of the package's service, and that of its settings.
+/// The directory in which the package's service keeps its state.
 pub(crate) const SERVICE_DIR: &str = "/var/lib/tidings";
 pub(crate) const SERVICE_SETTINGS_DIR: &str = "/etc/tidings";
 

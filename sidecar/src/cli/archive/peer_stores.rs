@@ -202,12 +202,12 @@ fn answer(
     peer: &NodeId,
     request: Request,
 ) -> anyhow::Result<Bytes> {
-    let own =
+    let ongoing =
         transfer.take_if(|transfer| transfer.peer == *peer && !matches!(request, Request::Check));
     match request {
         Request::Check => check(node).map(|()| Bytes::new()),
         Request::Open => {
-            drop(own);
+            drop(ongoing);
             check(node)?;
             let mut bytes = 0;
             if node.config().data_dir.is_some()
@@ -223,14 +223,14 @@ fn answer(
             Ok(bytes.to_be_bytes().to_vec().into())
         }
         Request::Read(offset) => {
-            let mut own = own
-                .filter(|own| own.sent == offset)
+            let mut ongoing = ongoing
+                .filter(|ongoing| ongoing.sent == offset)
                 .context("the backup has paused for too long")?;
             let mut piece = Vec::with_capacity(PIECE_BYTES);
-            own.sent += (&mut own.file)
+            ongoing.sent += (&mut ongoing.file)
                 .take(PIECE_BYTES as u64)
                 .read_to_end(&mut piece)? as u64;
-            *transfer = Some(own).filter(|own| own.sent < own.file.size());
+            *transfer = Some(ongoing).filter(|ongoing| ongoing.sent < ongoing.file.size());
             Ok(zstd::bulk::compress(&piece, 1)?.into())
         }
         Request::Close => Ok(Bytes::new()),
