@@ -390,7 +390,12 @@ impl Faults {
 
     /// Returns until when serial jobs may wait for a removed node that has not given its lease back.
     pub(super) fn turns_wait_until(&self) -> Duration {
-        let is_abrupt = |ending: &&Ending| ending.saved != Saved::All || self.has_other_faults;
+        // The voters that have taken the lease back may have lost their disks since.
+        let is_abrupt = |ending: &&Ending| {
+            ending.saved != Saved::All
+                || self.has_other_faults
+                || self.lost_stores.iter().any(|lost| lost.at >= ending.at)
+        };
         let of_removed = self
             .endings
             .iter()
