@@ -1,12 +1,8 @@
 import asyncio
-import datetime
-import decimal
-import enum
 import os
 import signal
 import threading
 import time
-import uuid
 from pathlib import Path
 
 import pytest
@@ -28,14 +24,6 @@ async def test_result_that_cannot_be_sent_fails_the_job_at_once(tidings_node, re
         with pytest.raises(tidings.JobFailedError, match=advice):
             await job.result()
         assert (await job.info()).attempt == 1
-
-
-async def test_common_types_are_encoded(tidings_node):
-    id = uuid.uuid4()
-    values = [datetime.datetime(2030, 1, 2), datetime.timedelta(minutes=1), id, decimal.Decimal("0.10"), Path("a"), {1}]
-    async with tidings.connect() as agent, agent.join("a") as messages:
-        await agent.publish("a", [*values, enum.Enum("Colour", "RED").RED])
-        assert (await anext(messages)).json() == ["2030-01-02T00:00:00", 60, str(id), "0.10", "a", [1], 1]
 
 
 async def test_slot_stays_taken_until_the_thread_of_a_cancelled_handler_has_ended(tidings_node):

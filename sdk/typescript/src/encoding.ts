@@ -1,4 +1,4 @@
-/** Turns values into payloads, and refuses those whose content JSON would silently drop. */
+/** Converts between values and payloads. A value keeps its meaning, or the call fails and names the field. */
 
 import { describe, invalid } from "./errors.js";
 import { types } from "./runtime.js";
@@ -9,13 +9,22 @@ const { isAnyArrayBuffer, isBoxedPrimitive, isMap, isNativeError, isRegExp, isSe
 
 /** Deeper values take the slow path, which also finds cycles. */
 const PLAIN_DEPTH_MAX = 32;
+/** As a whole payload, these views are bytes. Other typed arrays are lists of numbers. */
+const BYTE_VIEWS = ["Uint8Array", "Uint8ClampedArray", "DataView"];
+
+/** The parts of `JSON` that work with the text of a number. TypeScript does not declare them yet. */
+const exactJson = JSON as unknown as {
+  rawJSON(text: string): object;
+  parse(text: string, revive: (key: string, value: unknown, context: { source: string }) => unknown): unknown;
+};
 
 /** Bytes and text are sent as they are, `undefined` as an empty payload, and any other value as JSON. */
 export function encode(payload: unknown): Encoded {
   if (typeof payload === "string" || payload instanceof Uint8Array) return payload;
   if (payload === undefined) return "";
   if (isAnyArrayBuffer(payload)) return new Uint8Array(payload);
-  if (ArrayBuffer.isView(payload)) return new Uint8Array(payload.buffer, payload.byteOffset, payload.byteLength);
+  if (ArrayBuffer.isView(payload) && BYTE_VIEWS.includes(tagOf(payload)))
+    return new Uint8Array(payload.buffer, payload.byteOffset, payload.byteLength);
   return toJson(payload);
 }
 
@@ -35,33 +44,88 @@ export class ChunkEncoder {
 export function toJson(payload: unknown): string {
   let json: string | undefined;
   try {
-    // A replacer makes the call several times slower.
-    json = isPlain(payload, 0) ? JSON.stringify(payload) : JSON.stringify(payload, convert);
+    json = JSON.stringify(plainOf(payload, [], []));
   } catch (cause) {
     throw invalid(`the payload cannot be written as JSON: ${describe(cause)}`, { cause });
   }
-  if (json === undefined) throw invalid(`a ${typeof payload} cannot be written as JSON`);
+  if (json === undefined) throw invalid("undefined cannot be written as JSON");
   return json;
 }
 
+/** Parses JSON. An integer that a number cannot hold exactly becomes a `bigint`. */
+export function fromJson(text: string): unknown {
+  const value: unknown = JSON.parse(text);
+  // A reviver makes the call several times slower.
+  if (!mayHaveLargeNumber([value], 0)) return value;
+  return exactJson.parse(text, (_key, part, context) =>
+    typeof part === "number" && !isSmall(part) && /^-?\d+$/.test(context.source) ? BigInt(context.source) : part,
+  );
+}
+
+/** Whether a number is in the range in which all integers are exact. NaN is not. */
+function isSmall(number: number): boolean {
+  return Math.abs(number) <= Number.MAX_SAFE_INTEGER;
+}
+
+function mayHaveLargeNumber(value: unknown, depth: number): boolean {
+  if (typeof value !== "object" || value === null) return false;
+  if (depth > PLAIN_DEPTH_MAX) return true;
+  const parts: unknown[] = Array.isArray(value) ? value : Object.values(value);
+  for (let index = 0; index < parts.length; index++) {
+    const part = parts[index];
+    // A call for each number would make an embedding much slower.
+    if (typeof part === "number" ? !isSmall(part) : mayHaveLargeNumber(part, depth + 1)) return true;
+  }
+  return false;
+}
+
+/** Whether `JSON.stringify` keeps the meaning of a value. */
 function isPlain(value: unknown, depth: number): boolean {
-  if (typeof value !== "object" || value === null) return typeof value !== "bigint";
+  if (typeof value === "number") return isSmall(value);
+  if (typeof value === "string" || typeof value === "boolean" || value === undefined || value === null) return true;
+  if (typeof value !== "object") return false;
   if (depth > PLAIN_DEPTH_MAX || "toJSON" in value || Symbol.asyncIterator in value) return false;
   if (Array.isArray(value)) return value.every((part) => isPlain(part, depth + 1));
   return Object.getPrototypeOf(value) === Object.prototype && isPlain(Object.values(value), depth);
 }
 
-/** `JSON.stringify` calls this for each value, after that value's own `toJSON`. */
-function convert(key: string, value: unknown): unknown {
-  if (typeof value === "bigint") return String(value);
-  if (typeof value !== "object" || value === null || Array.isArray(value) || isBoxedPrimitive(value)) return value;
+/** Returns a value whose meaning `JSON.stringify` keeps. `path` has the keys that lead to it through the `outer` values. */
+function plainOf(given: unknown, path: string[], outer: unknown[]): unknown {
+  if (isPlain(given, 0)) return given;
+  const refusal = (problem: string) => new TypeError(`${path.length > 0 ? `"${path.join(".")}"` : "it"} ${problem}`);
+  if (outer.includes(given)) throw refusal("is circular");
+  if (tagOf(given) === "Date" && Number.isNaN(Number(given))) throw refusal("is an invalid date");
+
+  const value = convert(given);
+  if (isPlain(value, 0)) return value;
+  if (typeof value === "bigint") return exactJson.rawJSON(String(value));
+  if (typeof value === "number") {
+    if (!Number.isFinite(value)) throw refusal(`is ${value}; send null or text instead`);
+    // Without an exponent, receivers would take the rounded digits for an exact integer.
+    return exactJson.rawJSON(value.toExponential());
+  }
+  if (typeof value !== "object" || value === null) throw refusal(`is a ${typeof value}; convert it, or leave it out`);
+  const advice = Array.isArray(value) ? undefined : adviceFor(value);
+  if (advice) throw refusal(`has the type ${value.constructor?.name || tagOf(value)}; ${advice}`);
+
+  const ancestors = [...outer, given];
+  const plainPart = (part: unknown, key: string | number) => plainOf(part, [...path, String(key)], ancestors);
+  if (Array.isArray(value)) return value.map(plainPart);
+  return Object.fromEntries(Object.entries(value).map(([key, part]) => [key, plainPart(part, key)]));
+}
+
+/** Returns the form that an object has in JSON, without converting its parts. */
+function convert(given: unknown): unknown {
+  // This precedes `toJSON`, with which a `Buffer` would become an object.
+  if (ArrayBuffer.isView(given) && Symbol.iterator in given) return Array.from(given as Float64Array);
+  const { toJSON } = given as { toJSON?: unknown };
+  const value: unknown = typeof toJSON === "function" && typeof given === "object" ? toJSON.call(given) : given;
+  if (typeof value !== "object" || value === null) return value;
+  if (isBoxedPrimitive(value)) return value.valueOf();
   if (isRegExp(value) || value instanceof URLSearchParams) return String(value);
   if (isNativeError(value) || value instanceof Error) return { ...value, name: value.name, message: value.message };
   if (isSet(value)) return [...value];
-  if (isMap(value) && hasKeysOfObject(value)) return Object.fromEntries(value);
-  const advice = adviceFor(value);
-  if (!advice) return value;
-  throw new TypeError(`${key ? `"${key}"` : "it"} has the type ${value.constructor?.name || tagOf(value)}; ${advice}`);
+  return isMap(value) && hasKeysOfObject(value) ? Object.fromEntries(value) : value;
 }
 
 function hasKeysOfObject(map: ReadonlyMap<unknown, unknown>): boolean {
@@ -76,7 +140,7 @@ function adviceFor(value: object): string | undefined {
   if (["Blob", "File", "Request", "Response"].includes(tag)) return "read it first, with arrayBuffer() or text()";
   if (Symbol.asyncIterator in value) return "send its chunks with job.write or with writeAll of a stream";
   if (isAnyArrayBuffer(value) || tag === "DataView") return "send the bytes as the whole payload, or as base64";
-  if (ArrayBuffer.isView(value) || Object.keys(value).length > 0) return undefined;
+  if (Object.keys(value).length > 0) return undefined;
   if (Symbol.iterator in value) return "convert it with Array.from";
   return tag !== "Object" || hasGetters(value) ? "convert it, or give it a method toJSON" : undefined;
 }
@@ -86,6 +150,6 @@ function hasGetters(value: object): boolean {
   return Object.entries(members).some(([name, member]) => member.get && name !== "__proto__");
 }
 
-function tagOf(value: object): string {
+function tagOf(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }

@@ -2,7 +2,7 @@
 
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
-import { encode } from "./encoding.js";
+import { encode, fromJson } from "./encoding.js";
 import { describe, DisconnectedError, invalid, TooLargeError, warn } from "./errors.js";
 import { headersOf } from "./requests.js";
 import { parse, type StandardSchema } from "./schemas.js";
@@ -41,10 +41,10 @@ export abstract class Payload {
     return decoder.decode(this.data);
   }
 
-  /** Parses the content. Nothing checks that it has the type `T`. */
+  /** Parses the content. An integer beyond 53 bits becomes a `bigint`. Nothing checks that it has the type `T`. */
   json<T = unknown>(): T {
     try {
-      return JSON.parse(this.text()) as T;
+      return fromJson(this.text()) as T;
     } catch (cause) {
       throw invalid(`the payload is not JSON: ${describe(cause)}`, { cause });
     }

@@ -1,7 +1,7 @@
 /** Requests and their answers. Each request ends with its answer, its refusal, its timeout or its connection. */
 
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
-import type { Encoded } from "./encoding.js";
+import { type Encoded, fromJson } from "./encoding.js";
 import * as errors from "./errors.js";
 import type { Link, Observer } from "./link.js";
 import { randomNumber, sleep } from "./runtime.js";
@@ -42,7 +42,7 @@ export function headersOf(message: Msg): MsgHdrs | undefined {
 
 /** Parses an answer of the node itself, and throws if it is a refusal. */
 export function parseAnswer<T>(answer: Msg): T {
-  const json = answer.json<object>();
+  const json = fromJson(answer.string()) as object;
   if ("error" in json) throw errors.errorOf(json as errors.Refusal);
   return json as T;
 }

@@ -1,5 +1,6 @@
 /** Reads payloads with the schemas of any library that follows Standard Schema, such as Zod, Valibot and ArkType. */
 
+import { fromJson } from "./encoding.js";
 import { invalid, InvalidPayloadError } from "./errors.js";
 
 const ISSUES_MAX = 10;
@@ -20,7 +21,7 @@ export async function parse<T>(text: string, schema: StandardSchema<T>): Promise
   if (!schema?.["~standard"]) throw invalid("parse needs a Standard Schema, such as one of Zod or Valibot");
   let value: unknown;
   try {
-    value = JSON.parse(text);
+    value = fromJson(text);
   } catch (cause) {
     throw new InvalidPayloadError("invalid", "the payload is not JSON", { cause });
   }

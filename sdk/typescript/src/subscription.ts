@@ -5,7 +5,7 @@ import type { Barrier } from "./barrier.js";
 import { type Bookmark, bookmarkFor, NOTICES, type StartOptions } from "./bookmark.js";
 import type { Connection, Listener } from "./connection.js";
 import type { Metadata } from "./directory.js";
-import { toJson } from "./encoding.js";
+import { fromJson, toJson } from "./encoding.js";
 import { disconnected, invalid } from "./errors.js";
 import type { Gap, GapOptions } from "./gaps.js";
 import { isComplete } from "./history.js";
@@ -120,7 +120,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
   }
 
   get metadata(): Metadata {
-    return JSON.parse(this.#listener.metadata || "{}") as Metadata;
+    return fromJson(this.#listener.metadata || "{}") as Metadata;
   }
 
   /** Replaces the metadata of the agent's subscriptions to this topic, and returns when every node knows it. */

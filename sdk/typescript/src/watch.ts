@@ -197,7 +197,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
 
   #put(member: Member): void {
     const known = this.#members.get(member.id);
-    if (JSON.stringify(known) === JSON.stringify(member)) return;
+    if (known && fingerprint(known) === fingerprint(member)) return;
     this.#members.set(member.id, member);
     this.#mailbox.push({ kind: known ? "updated" : "joined", member });
   }
@@ -221,4 +221,8 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     this.#closed.abort();
     this.#failStart?.(error ?? disconnected("the watch has ended"));
   }
+}
+
+function fingerprint(member: Member): string {
+  return JSON.stringify(member, (_key, value) => (typeof value === "bigint" ? `${value}n` : value));
 }

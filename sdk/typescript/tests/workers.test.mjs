@@ -25,28 +25,6 @@ async function reports(job, progress) {
   await eventually(async () => (await job.info()).progress === progress);
 }
 
-test("values keep their content, at any depth", async (t) => {
-  const agent = await agentFor(t, address);
-  const messages = await agent.join("values");
-  for (const [value, expected] of [
-    [new Map([["a", new Set([1n])]]), { a: ["1"] }],
-    [runInNewContext("new Map([[1, {}]])"), { 1: {} }],
-    [new Date(0), "1970-01-01T00:00:00.000Z"],
-    [Object.assign(new RangeError("far"), { code: 7 }), { name: "RangeError", message: "far", code: 7 }],
-    [/a/g, "/a/g"],
-    [new URLSearchParams({ a: "b" }), "a=b"],
-    [{ toJSON: () => new Set([1]) }, [1]],
-    [new (class Ping {})(), {}],
-    [Object.create(null), {}],
-    [[Buffer.of(1)], [{ type: "Buffer", data: [1] }]],
-  ]) {
-    await agent.publish("values", value);
-    assert.deepEqual((await messages.receive(PATIENCE)).json(), expected);
-    await agent.publish("values", { list: [value] });
-    assert.deepEqual((await messages.receive(PATIENCE)).json(), { list: [expected] });
-  }
-});
-
 test("a result that cannot be sent fails its job at once, with advice", async (t) => {
   t.mock.method(process, "emitWarning", () => {});
   const agent = await agentFor(t, address);

@@ -4,8 +4,10 @@ import contextlib
 import dataclasses
 import functools
 import json
+import math
 import re
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from .errors import InvalidError, InvalidPayloadError
@@ -14,13 +16,21 @@ PROBLEMS_MAX = 10
 
 _ASYMMETRY = re.compile(r"_alias'|'computed-field'|'type': 'json'")
 """The parts of a core schema with which a model may not read what it writes."""
+_LOSS = re.compile(r"[Ss]ecret|'type': '(any|function-plain|function-wrap|is-instance)'|'allow'")
+"""The parts of a core schema with which Pydantic may mask a secret, or write NaN or infinity as null."""
+_MASK = "**********"
+_UNKNOWN = "\0unknown to Pydantic"
+_COLLECTIONS = (list, tuple, set, frozenset, deque)
 
 
 def plain_model(model: Any) -> Any:
-    """Returns a model as plain values, from which its own class reads the same model if that is possible."""
-    plain = model.model_dump(mode="json")
+    """Returns a model as plain values, from which its own class reads the same model if that is possible.
+
+    The values that Pydantic would lose stay as they are, so that the encoder converts or refuses them.
+    """
     kind: Any = type(model)
-    if _may_misread(kind):
+    plain, is_exact = _dump(kind, model.model_dump)
+    if is_exact and _has(kind, _ASYMMETRY):
         for form in _forms(model, plain):
             with contextlib.suppress(Exception):  # A validator may raise anything.
                 if kind.model_validate_json(json.dumps(form)).model_dump(mode="json") == plain:
@@ -31,18 +41,61 @@ def plain_model(model: Any) -> Any:
 def plain_dataclass(value: Any) -> Any:
     """The same for a dataclass, which has aliases only if it is one of Pydantic's."""
     kind: Any = type(value)
-    if not _may_misread(kind):
+    if not _has(kind, _ASYMMETRY):
         return dataclasses.asdict(value)
     adapter = _adapter(kind)
     with contextlib.suppress(Exception):
         if adapter.validate_json(adapter.dump_json(value, by_alias=False)) == value:
             return dataclasses.asdict(value)
-    return adapter.dump_python(value, mode="json", by_alias=True, round_trip=True)
+    return _dump(kind, functools.partial(adapter.dump_python, value, by_alias=True, round_trip=True))[0]
+
+
+def is_secret(value: Any) -> bool:
+    return hasattr(value, "get_secret_value")
 
 
 @functools.lru_cache(maxsize=1024)
-def _may_misread(kind: Any) -> bool:
-    return _ASYMMETRY.search(repr(getattr(kind, "__pydantic_core_schema__", None))) is not None
+def _has(kind: Any, parts: re.Pattern[str]) -> bool:
+    return parts.search(repr(getattr(kind, "__pydantic_core_schema__", None))) is not None
+
+
+def _dump(kind: Any, dump: Callable[..., Any]) -> tuple[Any, bool]:
+    """Returns Pydantic's form for JSON with the lost values restored, and whether Pydantic has lost none."""
+    try:
+        plain = dump(mode="json")
+    except ValueError:
+        return _restored(dump(), dump(mode="json", fallback=lambda _: _UNKNOWN)), False
+    if not _has(kind, _LOSS):
+        return plain, True
+    original = dump()
+    try:
+        _check(original)
+    except (TypeError, ValueError):
+        restored = _restored(original, plain)
+        return restored, restored == plain
+    return plain, True
+
+
+def _checked_part(value: Any) -> Any:
+    if is_secret(value):
+        raise ValueError("a secret")
+    return list(value) if isinstance(value, _COLLECTIONS) else None
+
+
+_check = json.JSONEncoder(allow_nan=False, default=_checked_part).encode
+"""Raises an error if a value may have a secret or a number that is not finite. It is faster than a walk in Python."""
+
+
+def _restored(original: Any, plain: Any) -> Any:
+    if isinstance(original, dict) and isinstance(plain, dict) and len(original) == len(plain):
+        return dict(zip(plain, map(_restored, original.values(), plain.values()), strict=True))
+    if isinstance(original, _COLLECTIONS) and isinstance(plain, list) and len(original) == len(plain):
+        return list(map(_restored, original, plain))
+    if is_secret(original):
+        is_lost = plain in (_MASK, str(original)) and plain != original.get_secret_value()
+    else:
+        is_lost = plain == _UNKNOWN or (plain is None and isinstance(original, float) and not math.isfinite(original))
+    return original if is_lost else plain
 
 
 def _forms(model: Any, plain: Any) -> Iterator[Any]:

@@ -1,6 +1,7 @@
 """Converts between Python's values and the bytes of the protocol, and refuses values that would corrupt it."""
 
 import base64
+import contextlib
 import dataclasses
 import functools
 import json
@@ -17,7 +18,7 @@ from typing import Any
 from uuid import UUID
 
 from ._answers import JobBytes
-from ._models import plain_dataclass, plain_model
+from ._models import is_secret, plain_dataclass, plain_model
 from .errors import InvalidError
 
 logger = logging.getLogger("tidings")
@@ -25,6 +26,10 @@ logger = logging.getLogger("tidings")
 NAME_BYTES_MAX = 3800
 """A node closes the connection after a line of more than 4,096 bytes, which also holds the reply topic."""
 
+PATH_KEYS_MAX = 32
+"""An error names the field of a payload up to this depth."""
+
+_ENCODING_ERRORS = (TypeError, ValueError, RecursionError)
 _NAME = re.compile(r"[^\s\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
 
 
@@ -47,6 +52,10 @@ def _plain_value(value: Any) -> Any:
         return plain_dataclass(value)
     if hasattr(value, "model_dump"):  # a model of Pydantic
         return plain_model(value)
+    if is_secret(value):
+        raise TypeError(
+            "Pydantic hides a secret: to send it, use get_secret_value(), for example in a field_serializer"
+        )
     match value:
         case date() | time():
             return value.isoformat()
@@ -78,8 +87,34 @@ def encode(payload: object) -> bytes:
         return bytes(payload)
     try:
         return (payload if isinstance(payload, str) else _to_json(payload)).encode()
-    except (TypeError, ValueError, RecursionError) as error:
-        raise InvalidError(f"the payload cannot be encoded: {error}") from error
+    except _ENCODING_ERRORS as error:
+        path = _path_to_fault(payload)
+        subject = f'the field "{".".join(path)}" of the payload' if path else "the payload"
+        raise InvalidError(f"{subject} cannot be encoded: {error}") from error
+
+
+def _path_to_fault(value: Any) -> list[str]:
+    """Returns the keys that lead to the part of a value that cannot be encoded. The encoder does not tell them."""
+    path: list[str] = []
+    outer: list[Any] = []
+    with contextlib.suppress(StopIteration, *_ENCODING_ERRORS):
+        while len(outer) < PATH_KEYS_MAX and not any(value is other for other in outer):
+            outer.append(value)
+            if isinstance(value, dict | list | tuple):
+                parts = value.items() if isinstance(value, dict) else enumerate(value)
+                key, value = next((key, part) for key, part in parts if not _can_encode(part))
+                path.append(str(key))
+            else:
+                value = _plain_value(value)
+    return path
+
+
+def _can_encode(value: Any) -> bool:
+    try:
+        _to_json(value).encode()
+    except _ENCODING_ERRORS:
+        return False
+    return True
 
 
 def bytes_from_json(value: JobBytes) -> bytes:
