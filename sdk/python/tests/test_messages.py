@@ -78,6 +78,18 @@ async def test_members_and_agents_are_listed_with_wildcards_and_in_pages(servers
         assert (info.node, info.identity, info.topics_total) == ("n1", None, 1011)
 
 
+async def test_asking_all_lists_a_failure_apart_from_the_answers(servers):
+    async with tidings.connect(servers[0]) as asker, tidings.connect(servers[1], name="bob") as bob:
+        questions = await bob.join("failing")
+        asking = asyncio.create_task(asker.ask_all("failing"))
+        headers = {"Nats-Service-Error": "no such city", "Nats-Service-Error-Code": "404"}
+        await (await anext(questions)).reply(headers=headers)
+        asked = await asking
+        assert asked.answers == asked.silent == []
+        (failure,) = asked.failed
+        assert (failure.member.agent, failure.error.reason, failure.error.status) == ("bob", "no such city", "404")
+
+
 async def test_asking_all_returns_answers_and_silent_members(servers):
     async with (
         asyncio.TaskGroup() as tasks,

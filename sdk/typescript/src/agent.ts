@@ -220,7 +220,7 @@ export class Agent implements AsyncDisposable {
     return publishAssured(this.#connection, topic, payload, options);
   }
 
-  /** Asks the members of a topic, or one member, and returns the first answer. */
+  /** Asks the members of a topic, or one member, and returns the first answer. A failure raises `ResponderError`. */
   async ask(target: string | Recipient, payload?: unknown, options: AskOptions = {}): Promise<Message> {
     const isMember = typeof target === "object" && target !== null;
     if (isMember && !target.address)
@@ -228,12 +228,12 @@ export class Agent implements AsyncDisposable {
     const topic = checked(isMember ? (target.address as string) : target);
     const headers = headersFor(isMember ? { ...options, to: target } : options);
     const request = { timeout: options.timeout, signal: options.signal, headers };
-    return this.#connection.requests.exchange(
-      topic,
-      encode(payload),
-      request,
-      (answer) => new Message(answer, this.#connection),
-    );
+    return this.#connection.requests.exchange(topic, encode(payload), request, (received) => {
+      const answer = new Message(received, this.#connection);
+      const failure = answer.failureOn(topic);
+      if (failure) throw failure;
+      return answer;
+    });
   }
 
   /** Asks all members of a topic, and returns as soon as each has answered or left, or when the time has passed. */

@@ -4,7 +4,7 @@ import type { Outcomes as OutcomesAnswer } from "./answers.js";
 import type { Connection } from "./connection.js";
 import type { Recipient } from "./directory.js";
 import { encode } from "./encoding.js";
-import { invalid, TimeoutError } from "./errors.js";
+import { invalid, type ResponderError, TimeoutError } from "./errors.js";
 import { Message } from "./message.js";
 import { headersOf, parseAnswer } from "./requests.js";
 import { traced } from "./tracing.js";
@@ -42,10 +42,17 @@ export interface Outcomes {
 
 export type Answer = Message & { member: Recipient };
 
+/** A member that has answered a question for all with an error. */
+export interface Failure {
+  member: Recipient;
+  error: ResponderError;
+}
+
 export interface Answers {
   answers: Answer[];
   /** The members that have not answered. */
   silent: Outcome[];
+  failed: Failure[];
 }
 
 /** The node ends the wait for the members itself. Its report may take this much longer. */
@@ -88,10 +95,12 @@ export async function askAll(
   } catch (error) {
     if (!(outcomes && error instanceof TimeoutError)) throw error;
   }
-  const gathered: Answers = { answers: [], silent: [] };
+  const gathered: Answers = { answers: [], silent: [], failed: [] };
   for (const { member, outcome } of outcomes ?? []) {
     const message = answers.get(member.id);
-    if (message) gathered.answers.push(Object.assign(message, { member }));
+    const error = message?.failureOn(topic);
+    if (error) gathered.failed.push({ member, error });
+    else if (message) gathered.answers.push(Object.assign(message, { member }));
     else gathered.silent.push({ member, outcome });
   }
   return gathered;

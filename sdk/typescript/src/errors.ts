@@ -49,6 +49,23 @@ export class MissingChunksError extends TidingsError {}
 /** A stream with this name has already ended, and the writer has passed `once`. */
 export class StreamWrittenError extends TidingsError {}
 
+/** The responder has answered a question with an error. */
+export class ResponderError extends TidingsError {
+  readonly reason: string;
+  /** The responder's code for the error, such as `500`. */
+  readonly status: string | undefined;
+  /** The payload of the answer. */
+  readonly data: Uint8Array;
+
+  constructor(topic: string, reason: string, status: string | undefined, data: Uint8Array) {
+    const details = `${reason ? `: ${reason}` : ""}${status ? ` (code ${status})` : ""}`;
+    super("responder_failed", `the responder on ${topic} has failed${details}`);
+    this.reason = reason;
+    this.status = status;
+    this.data = data;
+  }
+}
+
 /** A job has ended without a result. */
 export class JobFailedError extends TidingsError {
   readonly state: "failed" | "cancelled" | "expired";

@@ -14,6 +14,7 @@ export {
   MissingChunksError,
   NoRespondersError,
   RateExceededError,
+  ResponderError,
   SchemaMismatchError,
   StreamFailedError,
   StreamStoppedError,
@@ -31,7 +32,7 @@ export { encodeUser, type Revocation } from "./users.js";
 export { Reject, RetryAfter } from "./worker.js";
 
 export type { Agent, AskOptions, PublishOptions } from "./agent.js";
-export type { Answer, Answers, AskAllOptions, AssuredOptions, Outcome, Outcomes } from "./assured.js";
+export type { Answer, Answers, AskAllOptions, AssuredOptions, Failure, Outcome, Outcomes } from "./assured.js";
 export type { Claim, ClaimOptions } from "./claims.js";
 export type { ConnectOptions, TokenSupplier } from "./dial.js";
 export type { AgentInfo, ClaimInfo, Listing, Member, MembersOptions, Metadata, Recipient } from "./directory.js";

@@ -3,7 +3,7 @@
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
 import { encode, fromJson } from "./encoding.js";
-import { describe, DisconnectedError, invalid, TooLargeError, warn } from "./errors.js";
+import { describe, DisconnectedError, invalid, ResponderError, TooLargeError, warn } from "./errors.js";
 import { headersOf } from "./requests.js";
 import { parse, type StandardSchema } from "./schemas.js";
 import { inTraceOf, traced } from "./tracing.js";
@@ -11,6 +11,7 @@ import type { CallOptions } from "./waiting.js";
 import { encodeHeaders, type Headers } from "./wire.js";
 
 const ACK_PREFIX = "$TIDINGS.ack.";
+const ERROR_HEADERS = ["nats-service-error", "nats-service-error-code"];
 const decoder = new TextDecoder();
 
 /** The publisher of a message, as the nodes vouch for it. */
@@ -152,6 +153,15 @@ export class Message extends Envelope {
   /** @internal The topic on which the publisher waits for an answer, unless this is an assured message. */
   get inbox(): string | undefined {
     return this.expectsReply && !this.received.reply?.startsWith(ACK_PREFIX) ? this.received.reply : undefined;
+  }
+
+  /** @internal Returns the error that this answer reports in the headers of NATS services. */
+  failureOn(topic: string): ResponderError | undefined {
+    const names = headersOf(this.received)?.keys() ?? [];
+    const [text, status] = ERROR_HEADERS.map((wanted) => names.find((name) => name.toLowerCase() === wanted));
+    if (!text && !status) return undefined;
+    const reason = (text && this.header(text)) || this.text();
+    return new ResponderError(topic, reason, status && this.header(status), this.data);
   }
 
   /** Calls the function in the publisher's OpenTelemetry context, and returns its result. */

@@ -107,6 +107,17 @@ test("a question goes to one member or to all, and names the silent ones", async
   await assert.rejects(alice.ask("nobody"), NoRespondersError);
 });
 
+test("a question to all lists a failure apart from the answers", async (t) => {
+  const [alice, bob] = await pair(t);
+  const questions = await bob.join("failing");
+  const asked = alice.askAll("failing", "", PATIENCE);
+  const headers = { "Nats-Service-Error": "no such city", "Nats-Service-Error-Code": "404" };
+  await (await questions.receive(PATIENCE)).reply("", { headers });
+  const { answers, silent, failed } = await asked;
+  const failures = failed.map(({ member, error }) => [member.agent, error.reason, error.status]);
+  assert.deepEqual([answers, silent, failures], [[], [], [["bob", "no such city", "404"]]]);
+});
+
 test("a later answer does not replace a member's first", async (t) => {
   const [alice, bob] = await pair(t);
   const members = [await bob.join("poll"), await bob.join("poll")];

@@ -1,7 +1,7 @@
 """Process groups, publish/subscribe, streams and jobs for agents. Begin with `connect` or `tidings.blocking`."""
 
 from ._agent import Agent, Receipt, connect
-from ._assured import Answer, Answers, Outcome, Outcomes
+from ._assured import Answer, Answers, Failure, Outcome, Outcomes
 from ._chunks import Chunk
 from ._claimants import Claimant, ClaimInfo
 from ._claims import Claim
@@ -35,6 +35,7 @@ from .errors import (
     NoRespondersError,
     RateExceededError,
     Reject,
+    ResponderError,
     RetryAfter,
     SchemaMismatchError,
     StreamFailedError,
@@ -63,6 +64,7 @@ __all__ = [
     "Claimant",
     "DeniedError",
     "DisconnectedError",
+    "Failure",
     "FoundStream",
     "Gap",
     "Headers",
@@ -95,6 +97,7 @@ __all__ = [
     "Receipt",
     "Recipient",
     "Reject",
+    "ResponderError",
     "RetryAfter",
     "Revocation",
     "Schedule",

@@ -30,7 +30,7 @@ from ._jobs import JobChanges, JobHandle, JobInfo, JobState, SubmittedJob
 from ._link.dialer import Dialer
 from ._link.nats_client import NatsClient
 from ._members import AgentInfo, Directory, Listing, Member, Recipient
-from ._messages import Message
+from ._messages import Message, failure_in
 from ._opening import Opening, OpeningIterator
 from ._resuming import Resumer
 from ._stream_names import FoundStream
@@ -290,7 +290,7 @@ class Agent:
         to: Recipient | str | None = None,
         timeout: float | None = None,
     ) -> Message:
-        """Asks the members of a topic, or one member, and returns the first answer."""
+        """Asks the members of a topic, or one member, and returns the first answer. A failure raises `ResponderError`."""
         if isinstance(target, Recipient):
             if target.address is None:
                 raise InvalidError("this member subscribes to a pattern, so name a topic: ask(topic, to=member)")
@@ -299,8 +299,11 @@ class Agent:
         connection = self._connection
         headers = with_trace(headers)
         block = encode_headers(headers, _audience(to)) if headers or to is not None else b""
-        answer = await connection.request(checked_name(target), encode(payload), block, connection.deadline(timeout))
-        return Message(connection, target, "", *answer)
+        parts = await connection.request(checked_name(target), encode(payload), block, connection.deadline(timeout))
+        answer = Message(connection, target, "", *parts)
+        if failure := failure_in(answer):
+            raise failure
+        return answer
 
     async def ask_all(
         self,

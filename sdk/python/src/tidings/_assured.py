@@ -4,14 +4,14 @@ import asyncio
 import contextlib
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, Self
 
 from . import _answers, errors
 from ._connection import Connection
 from ._headers import decode_headers, encode_headers
 from ._members import Recipient
-from ._messages import Message
+from ._messages import Message, failure_in
 from ._tracing import with_trace
 from ._wire import duration
 
@@ -55,11 +55,20 @@ class Answer(Message):
 
 
 @dataclass(frozen=True, slots=True)
+class Failure:
+    """A member that has answered a question for all with an error."""
+
+    member: Recipient
+    error: errors.ResponderError
+
+
+@dataclass(frozen=True, slots=True)
 class Answers:
     answers: list[Answer]
     """The answers, in the order of their arrival."""
     silent: list[Outcome]
     """The members that have not answered."""
+    failed: list[Failure] = field(default_factory=list)
 
 
 def _headers(headers: Mapping[str, str] | None, timeout: float, wait_for: str, min_members: int | None) -> bytes:
@@ -133,9 +142,12 @@ async def ask_all(
         await connection.exchange(topic, data, block, deadline, finished, on_answer)
     if asked is None:
         raise errors.TimeoutError(f"the node has not reported the outcomes of the question on {topic}")
-    for id in answers.keys() & asked.keys():
-        answers[id].member = asked[id].member
-    return Answers(
-        answers=[answer for id, answer in answers.items() if id in asked],
-        silent=[outcome for id, outcome in asked.items() if id not in answers],
-    )
+    gathered = Answers(answers=[], silent=[outcome for id, outcome in asked.items() if id not in answers])
+    for id, answer in answers.items():
+        if id in asked:
+            answer.member = asked[id].member
+            if error := failure_in(answer):
+                gathered.failed.append(Failure(answer.member, error))
+            else:
+                gathered.answers.append(answer)
+    return gathered

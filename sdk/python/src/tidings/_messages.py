@@ -12,7 +12,7 @@ from ._connection import Connection
 from ._headers import Headers, decode_headers, encode_headers
 from ._tracing import trace_of, with_trace
 from ._wire import encode, logger
-from .errors import DisconnectedError, InvalidError
+from .errors import DisconnectedError, InvalidError, ResponderError
 
 T = TypeVar("T")
 
@@ -175,3 +175,21 @@ class Message(Delivery):
         """Acknowledges an assured message. Does nothing if the publisher does not wait for that."""
         if self._reply.startswith(_ACK_PREFIX):
             await self.reply(timeout=timeout)
+
+
+def failure_in(answer: Message) -> ResponderError | None:
+    """Returns the error that an answer reports in the headers of NATS services."""
+    if isinstance(answer._headers, bytes) and b"nats-service-error" not in answer._headers.lower():
+        return None  # Decoding the headers would slow down each question.
+    headers = {name.lower(): value for name, value in answer.headers.items()}
+    text = headers.get("nats-service-error")
+    status = headers.get("nats-service-error-code")
+    if text is None and status is None:
+        return None
+    reason = text or answer.data.decode(errors="replace")
+    problem = f"the responder on {answer.topic} has failed" + (f": {reason}" if reason else "")
+    error = ResponderError(f"{problem} (code {status})" if status else problem)
+    error.reason = reason
+    error.status = status
+    error.data = answer.data
+    return error

@@ -96,6 +96,16 @@ class NoRespondersError(TidingsError):
     code = "no_responders"
 
 
+class ResponderError(TidingsError):
+    """The responder has answered a question with an error. `status` is its code for that error, if it gave one."""
+
+    code = "responder_failed"
+    reason: str = ""
+    status: str | None = None
+    data: bytes = b""
+    """The payload of the answer."""
+
+
 class TimeoutError(TidingsError, builtins.TimeoutError):
     """No answer arrived in time. The operation may still have taken effect."""
 
