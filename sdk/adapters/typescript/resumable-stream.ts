@@ -38,6 +38,11 @@ export interface ResumableStreamContext {
 /** A piece of text that fits into one chunk. It never ends with the first half of a surrogate pair. */
 const PIECE = /^[^]{0,8191}[^\ud800-\udbff]/;
 const RIVAL_WAIT_MS = 1_000;
+/**
+ * How long a stopped source has to end by itself before it is cancelled. The AI SDK marks an answer as aborted only if
+ * its stream is read up to the event `abort`, which follows the application's `onAbort`.
+ */
+const STOP_GRACE_MS = 5_000;
 const SHARED_AGENT = Symbol.for("tidings.resumable-stream.agent");
 
 export function createResumableStreamContext(
@@ -97,9 +102,10 @@ async function produce(
     throw error;
   }
 
+  let cancellation: NodeJS.Timeout | undefined;
   const copy = new Copy(writer, (cause) => {
     if (hasCode(cause, "stopped")) {
-      source.cancel().catch(() => {});
+      cancellation = setTimeout(() => source.cancel().catch(() => {}), STOP_GRACE_MS).unref();
       return stop.abort();
     }
     const error = new Error(`the answer ${writer.id} can no longer be resumed: ${cause}`, { cause });
@@ -122,8 +128,11 @@ async function produce(
       client?.close();
     } catch (error) {
       await copy.fail(error);
-      client?.error(error);
+      // Many sources react to the signal with an error.
+      if (stop.signal.aborted) client?.close();
+      else client?.error(error);
     }
+    clearTimeout(cancellation);
   };
   const relayed = relay();
   waitUntil?.(relayed);

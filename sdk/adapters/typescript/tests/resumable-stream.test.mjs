@@ -3,10 +3,17 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
-import { createUIMessageStreamResponse, DefaultChatTransport, readUIMessageStream, streamText, toUIMessageStream } from "ai";
+import {
+  createUIMessageStreamResponse,
+  DefaultChatTransport,
+  JsonToSseTransformStream,
+  readUIMessageStream,
+  streamText,
+  toUIMessageStream,
+} from "ai";
 import { MockLanguageModelV4 } from "ai/test";
 import { createResumableStreamContext } from "tidings/resumable-stream";
-import { agentFor, eventually, firstLine, NodeProcess, startProgram } from "./support.mjs";
+import { agentFor, eventually, firstLine, NodeProcess, startProgram, within } from "./support.mjs";
 
 const cluster = await NodeProcess.cluster(2);
 const textOf = async (stream) => (await Array.fromAsync(stream)).join("");
@@ -78,6 +85,31 @@ test("another server stops the model, and the page sees a normal end", async (t)
   say("It is ");
   for await (const shown of reloadChat(second)) if (shown) assert.equal(await second.stopStream("chat"), true);
   await eventually(() => model.doStreamCalls[0].abortSignal.aborted);
+});
+
+test("the AI SDK reports a stopped answer as aborted", async (t) => {
+  const [first, second] = contexts(t);
+  const model = new MockLanguageModelV4({ doStream: { stream: newSource().make() } });
+  const ended = Promise.withResolvers();
+  const answer = await first.createNewResumableStream("chat", (abortSignal) => {
+    const { stream } = streamText({ model, prompt: "Weather?", abortSignal });
+    return toUIMessageStream({ stream, onEnd: ended.resolve }).pipeThrough(new JsonToSseTransformStream());
+  });
+  await second.stopStream("chat");
+  assert.match(await within(textOf(answer)), /"type":"abort"/);
+  assert.equal((await within(ended.promise)).isAborted, true);
+});
+
+test("a stopped answer ends normally if its source throws or ignores the signal", async (t) => {
+  const [first, second] = contexts(t);
+  const throwing = (signal) =>
+    new ReadableStream({ start: (source) => void (signal.onabort = () => source.error(signal.reason)) });
+  for (const makeStream of [throwing, () => new ReadableStream()]) {
+    const id = randomUUID();
+    const answer = await first.createNewResumableStream(id, makeStream);
+    await second.stopStream(id);
+    assert.equal(await within(textOf(answer)), "");
+  }
 });
 
 test("servers that race for an id generate one answer", async (t) => {
