@@ -40,7 +40,7 @@ export interface SubmitOptions extends CallOptions {
   name?: string | undefined;
   every?: number | undefined;
   cron?: string | undefined;
-  /** The time zone of `cron` and of a text in `at`. The default is UTC. */
+  /** The time zone of `cron` and of a text in `at`. The default is that of this program. */
   zone?: string | undefined;
   /** The id of another job. If that job is cancelled, the new one is cancelled too. */
   tiedTo?: string | undefined;
@@ -252,7 +252,7 @@ export async function submit(
     "Tidings-Name": options.name,
     "Tidings-Every": duration(options.every),
     "Tidings-Cron": options.cron,
-    "Tidings-Zone": options.zone,
+    "Tidings-Zone": options.zone ?? defaultZone(options),
   };
   const isTimed = Object.values(timing).some((value) => value !== undefined);
   // The runs of a schedule would extend one trace for ever.
@@ -274,6 +274,15 @@ export async function submit(
   const send = options.key === undefined && options.name === undefined ? "call" : "query";
   const { requests } = readers.connection;
   return new SubmittedJob(readers, await requests[send]<answers.JobReceipt>(subject, encode(payload), request));
+}
+
+/** Returns the name of the local zone, if the node may need it to read these options. A node would assume UTC. */
+function defaultZone({ at, cron }: SubmitOptions): string | undefined {
+  const isInstant = typeof at !== "string" || /(Z|[+-]\d\d:\d\d)$/.test(at);
+  if (cron === undefined && isInstant) return undefined;
+  const { timeZone } = Intl.DateTimeFormat().resolvedOptions();
+  if (/^(?!Etc\/Unknown)[A-Z]/.test(timeZone ?? "")) return timeZone;
+  throw invalid('the local time zone has no name; give one, such as zone: "Europe/Berlin"');
 }
 
 export async function changeJobs(

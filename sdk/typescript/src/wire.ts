@@ -3,7 +3,7 @@
 import { headers as emptyHeaders, type MsgHdrs } from "@nats-io/transport-node";
 import type { JobBytes } from "./answers.js";
 import { invalid } from "./errors.js";
-import { bytesOf, fromBase64 } from "./runtime.js";
+import { bytesOf, fromBase64, inspect } from "./runtime.js";
 
 export type Headers = Record<string, string>;
 
@@ -55,5 +55,9 @@ export function encodeHeaders(
 
 /** Writes milliseconds as a time that the node reads. */
 export function duration(milliseconds: number | undefined): string | undefined {
-  return milliseconds === undefined ? undefined : `${Math.ceil(milliseconds)}ms`;
+  if (milliseconds === undefined) return undefined;
+  if (!Number.isFinite(milliseconds) || milliseconds < 0)
+    throw invalid(`${inspect(milliseconds)} is not a valid number of milliseconds`);
+  // Without the subtraction, the error of a product such as 2.007 * 1000 would add a millisecond.
+  return `${Math.ceil(milliseconds - 1e-6)}ms`;
 }

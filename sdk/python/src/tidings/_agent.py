@@ -38,6 +38,7 @@ from ._stream_writers import StreamWriter, open_stream
 from ._streams import StreamReader, Streams
 from ._subscriptions import Subscription, Subscriptions
 from ._ties import Ties
+from ._times import default_zone, due_time
 from ._tokens import Revocation, TokenRenewal, revoke
 from ._tracing import with_trace
 from ._watches import Watch, WatchEvent
@@ -407,7 +408,7 @@ class Agent:
         The jobs of a topic that have the same `serial` key run one at a time. Await each submission to fix their order.
 
         `after` or `at` delays the job. With a `name` and `every` or `cron` it is a schedule, and replaces the one of
-        that name. `zone` is the time zone of `cron` and of a text in `at`, by default UTC.
+        that name. `zone` is the time zone of `cron` and `at`, by default that of this program.
 
         `tied_to` is the id of another job. If that job is cancelled, the new one is cancelled too.
         """
@@ -431,11 +432,11 @@ class Agent:
             zone = None if zone is None else str(zone)
             options |= {
                 "Tidings-After": None if after is None else duration(after),
-                "Tidings-At": _jobs.due_time(at, zone),
+                "Tidings-At": due_time(at, zone),
                 "Tidings-Name": name,
                 "Tidings-Every": None if every is None else duration(every),
                 "Tidings-Cron": cron,
-                "Tidings-Zone": zone,
+                "Tidings-Zone": zone or default_zone(at, cron),
             }
         if serial is not None:
             verb = "serial"

@@ -251,15 +251,6 @@ class SubmittedJob(JobHandle):
         self.runs: ScheduleRuns | None = ScheduleRuns._of(receipt["runs"]) if "runs" in receipt else None
 
 
-def due_time(at: datetime | str | None, zone: str | None) -> str | None:
-    """Encodes a time. A naive one is in `zone`, or else in the local zone, as elsewhere in Python."""
-    if at is None or isinstance(at, str):
-        return at
-    if not isinstance(at, datetime):
-        raise errors.InvalidError(f"`at` takes a datetime or a text, not {at!r}; for a delay, use `after`")
-    return (at if zone and at.tzinfo is None else at.astimezone(UTC)).isoformat()
-
-
 async def change_all(
     connection: Connection,
     action: str,

@@ -125,6 +125,7 @@ def bytes_from_json(value: JobBytes) -> bytes:
 def duration(seconds: float | timedelta) -> str:
     if isinstance(seconds, timedelta):
         seconds = seconds.total_seconds()
-    if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
+    if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < math.inf:
         raise InvalidError(f"{seconds!r} is not a valid number of seconds")
-    return f"{math.ceil(seconds * 1000)}ms"
+    # Without the rounding, the error of a float such as 2.007 would add a millisecond.
+    return f"{math.ceil(round(seconds * 1000, 6))}ms"
