@@ -272,7 +272,7 @@ export class Agent implements AsyncDisposable {
     return stopStream(this.#connection.requests, name, options);
   }
 
-  /** Submits a job, and returns when it is stored. */
+  /** Submits a job, and returns when it is stored. An interrupted submission is repeated, and stored only once. */
   async submit(topic: string, payload?: unknown, options: SubmitOptions = {}): Promise<SubmittedJob> {
     const job = await submit(this.#streamReaders, topic, payload, options);
     if (options.tiedTo !== undefined) this.#ties.add(options.tiedTo, job.id);

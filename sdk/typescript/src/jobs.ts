@@ -8,6 +8,7 @@ import { currentHandler, waitingFor } from "./handlers.js";
 import { followJob, type JobChunk, type JobFollowOptions, WAIT_MS } from "./job-output.js";
 import { Payload, type Sender, verified } from "./message.js";
 import type { Requests } from "./requests.js";
+import { randomNumber } from "./runtime.js";
 import type { StreamReaders } from "./streams.js";
 import { traced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
@@ -18,7 +19,7 @@ export type JobState = "waiting" | "running" | "done" | "failed" | "cancelled" |
 /** Times are in milliseconds. */
 export interface SubmitOptions extends CallOptions {
   headers?: Headers | undefined;
-  /** Makes it safe to submit the job again. With a key, the call itself does so after a reconnect. */
+  /** Makes it safe for your program to submit the job again, for example after its own restart. */
   key?: string | undefined;
   /** The jobs of a topic with the same serial key run one at a time. Await each submission to fix their order. */
   serial?: string | number | undefined;
@@ -256,10 +257,14 @@ export async function submit(
   };
   const isTimed = Object.values(timing).some((value) => value !== undefined);
   // The runs of a schedule would extend one trace for ever.
-  const headers = encodeHeaders(options.name === undefined ? traced(options.headers) : options.headers, {
+  const given = options.name === undefined ? traced(options.headers) : options.headers;
+  // A key or the name of a schedule makes it safe to repeat the submission.
+  const hasKey = options.key !== undefined || Object.keys(given ?? {}).some((name) => /^tidings-key$/i.test(name));
+  const needsKey = !hasKey && options.name === undefined;
+  const instructions = {
     "Tidings-Parent": options.name === undefined ? (tiedTo ?? currentHandler()?.job.id) : undefined,
     "Tidings-Tied": tiedTo && "true",
-    "Tidings-Key": options.key,
+    "Tidings-Key": needsKey ? [randomNumber(), randomNumber(), randomNumber()].join("-") : options.key,
     "Tidings-Serial": options.serial,
     "Tidings-Copies": options.copies,
     "Tidings-Attempts": options.attempts,
@@ -267,13 +272,20 @@ export async function submit(
     "Tidings-TTL": duration(options.ttl),
     "Tidings-Deadline": duration(options.deadline),
     ...(isTimed && timing),
-  });
+  };
   const isSerial = options.serial !== undefined;
   const subject = `$TIDINGS.job.${isSerial ? "serial" : isTimed ? "schedule" : "submit"}.${checked(topic)}`;
-  const request = { timeout: options.timeout, signal: options.signal, headers };
-  const send = options.key === undefined && options.name === undefined ? "call" : "query";
+  const data = encode(payload);
   const { requests } = readers.connection;
-  return new SubmittedJob(readers, await requests[send]<answers.JobReceipt>(subject, encode(payload), request));
+  let isKeyNew = needsKey;
+  const receipt = await requests.repeat(subject, options, (signal) => {
+    // This spares the search on other nodes. After the first attempt, one of them may have the job.
+    const headers = encodeHeaders(given, instructions, isKeyNew ? { "Tidings-Key-Is-New": "true" } : undefined);
+    isKeyNew = false;
+    return requests.call<answers.JobReceipt>(subject, data, { timeout: options.timeout, signal, headers });
+  });
+  // Only this call can have stored a job with a new key before.
+  return new SubmittedJob(readers, needsKey ? { ...receipt, duplicate: false } : receipt);
 }
 
 /** Returns the name of the local zone, if the node may need it to read these options. A node would assume UTC. */

@@ -403,7 +403,9 @@ class Agent:
         tied_to: str | None = None,
         timeout: float | None = None,
     ) -> SubmittedJob:
-        """Submits a job, and returns when it is stored. With a `key`, an interrupted submission is repeated.
+        """Submits a job, and returns when it is stored. An interrupted submission is repeated, and stored only once.
+
+        A `key` makes it safe for your program to submit the job again, for example after its own restart.
 
         The jobs of a topic that have the same `serial` key run one at a time. Await each submission to fix their order.
 
@@ -443,9 +445,9 @@ class Agent:
         # All runs of a schedule would join one endless trace.
         block = encode_headers(headers if name else with_trace(headers), options)
         subject = f"$TIDINGS.job.{verb}.{checked_name(topic)}"
-        is_repeatable = key is not None or name is not None
+        needs_key = name is None and b"\r\ntidings-key:" not in block.lower()
         end = self._connection.deadline(timeout)
-        submit = functools.partial(_jobs.submit, self._streams, subject, encode(payload), block, is_repeatable, end)
+        submit = functools.partial(_jobs.submit, self._streams, subject, encode(payload), block, needs_key, end)
         return await (submit() if tied_to is None else self._ties.submit(tied_to, submit))
 
     def job(self, id: str) -> JobHandle:

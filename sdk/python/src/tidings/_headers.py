@@ -53,6 +53,11 @@ def encode_headers(headers: Mapping[str, str] | None, options: Mapping[str, str 
     return f"NATS/1.0\r\n{lines}\r\n".encode()
 
 
+def with_header(block: bytes, name: str, value: str) -> bytes:
+    """Adds one of the SDK's own headers, which needs no check."""
+    return (block[:-2] or b"NATS/1.0\r\n") + f"{name}: {value}\r\n\r\n".encode()
+
+
 @functools.lru_cache(maxsize=256)
 def _check_name(name: object) -> None:
     if not isinstance(name, str) or not _NAME.fullmatch(name):

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import os
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Literal, Self
@@ -10,7 +11,7 @@ from . import _answers, errors
 from ._connection import Connection
 from ._gaps import GapHandler
 from ._handlers import waiting_for
-from ._headers import Headers
+from ._headers import Headers, with_header
 from ._job_output import PASSING_ERRORS, WAIT_SECONDS, JobReader
 from ._messages import Payload, Sender
 from ._streams import Streams
@@ -272,18 +273,23 @@ async def change_all(
 
 
 async def submit(
-    streams: Streams, subject: str, data: bytes, headers: bytes, is_repeatable: bool, deadline: float
+    streams: Streams, subject: str, data: bytes, headers: bytes, needs_key: bool, deadline: float
 ) -> SubmittedJob:
+    """Repeats a submission until it is stored. A key or the name of a schedule makes that safe."""
     connection = streams.connection
+    repeated = block = headers
+    if needs_key:
+        repeated = with_header(headers, "Tidings-Key", os.urandom(16).hex())
+        # This spares the search on other nodes. After the first attempt, one of them may have the job.
+        block = with_header(repeated, "Tidings-Key-Is-New", "true")
 
     async def attempt(deadline: float) -> Any:
-        return await connection.call(subject, data, headers, deadline)
+        nonlocal block
+        sent = block
+        block = repeated
+        return await connection.call(subject, data, sent, deadline)
 
-    if is_repeatable:
-        return SubmittedJob(streams, await connection.repeating(attempt, deadline))
-    await connection.ready(deadline)
-    try:
-        return SubmittedJob(streams, await attempt(deadline))
-    except errors.DisconnectedError as error:
-        advice = "the job may or may not be stored; with a key, the submission would have been repeated"
-        raise errors.DisconnectedError(f"{error}: {advice}") from None
+    receipt: _answers.JobReceipt = await connection.repeating(attempt, deadline)
+    if needs_key:
+        receipt["duplicate"] = False  # Only this call can have stored the job before.
+    return SubmittedJob(streams, receipt)
