@@ -12,8 +12,6 @@ import { limited } from "./waiting.js";
 
 /** How long detached work goes on. The nodes rely on this limit. */
 const DETACHED_MS = 20_000;
-/** This is the longest TTL of a claim, so nobody waits for work that has been detached for longer. */
-const FORGET_MS = 3_600_000;
 /** All answers and releases within this time share one ping. */
 const CONFIRM_MS = 50;
 /** How long a closing agent waits for a node. A process has 4.5 s for that when `runForever` ends it. */
@@ -36,7 +34,7 @@ interface Detachment {
 
 export class Resumptions implements Observer {
   readonly #link: Link;
-  /** The node bounds the work of a connection, and what is left of earlier connections lasts at most `FORGET_MS`. */
+  /** The node bounds the work of a connection, and answers the resumption of earlier work within 20 s. */
   readonly #tracked = new Set<Work>();
   readonly #detached = new Map<Work, Detachment>();
   /** The work whose answer or release was sent after the last ping. */
@@ -111,24 +109,19 @@ export class Resumptions implements Observer {
   }
 
   reconnected(): void {
-    for (const [work, { deadline }] of this.#detached) {
+    for (const work of this.#detached.keys()) {
       try {
-        if (performance.now() < deadline + FORGET_MS) work.resume();
-        else this.#abandon(work);
+        work.resume();
       } catch {
         // The program is draining the NATS client, which then takes no subscriptions.
-        this.#abandon(work);
+        work.giveUp();
+        this.forget(work);
       }
     }
   }
 
   closed(): void {
     for (const work of this.#tracked) this.forget(work);
-  }
-
-  #abandon(work: Work): void {
-    work.giveUp();
-    this.forget(work);
   }
 
   #beginDetachment(work: Work): void {

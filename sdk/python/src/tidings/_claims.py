@@ -286,8 +286,6 @@ class Claim:
 
     def _abandon(self) -> None:
         self._finish(_DISCONNECTED)
-        if self not in self._registry.resumer:
-            self._leave()
 
     def _on_resumption(self, notice: dict[str, Any]) -> None:
         registry = self._registry

@@ -38,7 +38,7 @@ class Resumer(Observer):
         self._connection = connection
         self._link = connection.link
         self._detached: dict[Resumable, asyncio.TimerHandle] = {}
-        """The work with its time limit. Work that is overdue gets only one more connection, which bounds this."""
+        """The work with its time limit. A node bounds the work of a connection, and answers a resumption in 20 s."""
         self._unconfirmed: deque[tuple[int, Resumable]] = deque()
         """Ended work, with the count of pongs that confirms its end. It holds the work of one confirmation's time."""
         self._confirmation: asyncio.TimerHandle | None = None
@@ -93,14 +93,7 @@ class Resumer(Observer):
         while self._unconfirmed and self._unconfirmed[0][0] <= pongs:
             self._unconfirmed.popleft()
 
-    def _forget(self, work: Resumable) -> None:
-        self.remove(work)
-        work._abandon()
-
     def _on_lost(self) -> None:
-        now = self._connection.loop.time()
-        for work in [work for work, limit in self._detached.items() if limit.when() <= now]:
-            self._forget(work)
         self._drop_confirmed()
         while self._unconfirmed:
             self.add(self._unconfirmed.popleft()[1])
