@@ -3,7 +3,6 @@
 import os
 import re
 import time
-import uuid
 from pathlib import Path
 
 import jwt
@@ -39,5 +38,4 @@ def token() -> str:
 def ask() -> str:
     conversation = f"chat.{tidings.encode_user(current_user())}"
     task = {"conversation": conversation, "prompt": request.get_data(as_text=True)}
-    # With a key, the SDK can safely submit the job again if its node restarts during the call.
-    return agent.submit("prompts", task, key=str(uuid.uuid4())).id
+    return agent.submit("prompts", task).id

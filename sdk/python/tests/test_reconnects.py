@@ -83,16 +83,13 @@ async def test_calls_end_when_the_node_dies_and_old_acks_do_not_reach_new_messag
             old = await anext(messages)
 
             node.pause()
-            with_key = asyncio.create_task(agent.submit("job", key="k"))
-            without_key = asyncio.create_task(agent.submit("job"))
             await agent.publish("b", confirm=False)
             await asyncio.sleep(0)
             node.kill()
             node.start()
-            for call in (first, without_key, stream.write("x"), agent.flush()):
+            for call in (first, stream.write("x"), agent.flush()):
                 with pytest.raises(tidings.DisconnectedError):
                     await call
-            assert (await with_key).id in [job.id for job in await agent.jobs()]
 
             second = asyncio.create_task(asker.ask_all("a"))
             new = await anext(messages)

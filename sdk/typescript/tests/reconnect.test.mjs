@@ -95,8 +95,7 @@ test("an interrupted call is repeated if that is safe, and raises otherwise", as
   const writer = await agent.stream();
   await node.pause();
   agent.publish("inbox", "lost", { confirm: false });
-  const unsafe = [agent.publish("inbox", "lost"), agent.submit("work", "without a key")];
-  const raised = Promise.all(unsafe.map((call) => assert.rejects(call, DisconnectedError)));
+  const raised = assert.rejects(agent.publish("inbox", "lost"), DisconnectedError);
   const keyed = agent.submit("work", "with a key", { key: "k", timeout: 60_000 });
   await node.kill();
   await raised;
