@@ -26,6 +26,36 @@ async def test_result_that_cannot_be_sent_fails_the_job_at_once(tidings_node, re
         assert (await job.info()).attempt == 1
 
 
+EXITING_WORKER = """
+    import signal
+    signal.signal(signal.SIGUSR1, lambda *_: sys.exit(7))
+    async def leave():
+        sys.exit(3)
+    async def main():
+        async with tidings.connect() as agent:
+            @agent.worker("work")
+            async def work(job):
+                match job.text():
+                    case "handler": await leave()
+                    case "task": await asyncio.gather(leave())
+                    case "thread": await asyncio.to_thread(sys.exit, 3)
+                    case "signal": signal.raise_signal(signal.SIGUSR1)
+            await agent.run_forever()
+    asyncio.run(main())
+"""
+
+
+async def test_exit_in_a_handler_fails_only_its_job_unless_a_signal_has_caused_it(tidings_node):
+    async with tidings.connect() as agent:
+        with python(EXITING_WORKER) as worker:
+            for place in ("handler", "task", "thread"):
+                job = await agent.submit("work", place, attempts=1)
+                with pytest.raises(tidings.JobFailedError, match=r"SystemExit\(3\)"):
+                    await job.result(PATIENCE)
+            await agent.submit("work", "signal")
+            assert await asyncio.to_thread(worker.wait, PATIENCE) == 7
+
+
 async def test_slot_stays_taken_until_the_thread_of_a_cancelled_handler_has_ended(tidings_node):
     may_end = threading.Event()
     events = asyncio.Queue()

@@ -15,6 +15,7 @@ from typing import Any, Self, TypeVar, overload
 
 from . import _answers, errors
 from ._connection import STOP_SECONDS, Connection, Deadlines, Listener, Observer
+from ._exits import containing_exits
 from ._failures import cause_of, message_of, summary, traceback_header, verdict_of
 from ._handlers import Slots
 from ._headers import encode_headers
@@ -309,7 +310,7 @@ class Worker(Observer):
         async with self._slots, joining_threads():
             if "Tidings-Tied" in job.headers:
                 await self._workers.ties.admit(job.headers.get("Tidings-Parent", ""), job.id)
-            with trace_of(job.headers), self._handlers.running(job.id):
+            with trace_of(job.headers), self._handlers.running(job.id), containing_exits():
                 outcome = self.handler(job)
                 result = await outcome if inspect.isawaitable(outcome) else outcome
         return self._encode_result(job, result)
