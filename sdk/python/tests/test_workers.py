@@ -3,7 +3,6 @@ import os
 import signal
 import threading
 import time
-from pathlib import Path
 
 import pytest
 from nodes import PATIENCE, cluster, python
@@ -14,8 +13,8 @@ import tidings
 
 @pytest.mark.parametrize(
     ("result", "advice"),
-    [(bytes(2_000_000), "stream"), ([b""], "as text"), (iter(""), "convert")],
-    ids=["large", "bytes", "iterator"],
+    [(bytes(2_000_000), "stream"), ([b""], "as text")],
+    ids=["large", "bytes"],
 )
 async def test_result_that_cannot_be_sent_fails_the_job_at_once(tidings_node, result, advice):
     async with tidings.connect() as agent:

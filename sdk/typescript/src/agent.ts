@@ -220,7 +220,7 @@ export class Agent implements AsyncDisposable {
     return publishAssured(this.#connection, topic, payload, options);
   }
 
-  /** Asks the members of a topic, or one member, and returns the first answer. A failure raises `ResponderError`. */
+  /** Asks the members of a topic, or one member, and returns the first answer or raises its `ResponderError`. */
   async ask(target: string | Recipient, payload?: unknown, options: AskOptions = {}): Promise<Message> {
     const isMember = typeof target === "object" && target !== null;
     if (isMember && !target.address)

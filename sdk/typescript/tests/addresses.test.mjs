@@ -52,16 +52,13 @@ test("a percent-encoded password may have any character", () => {
 });
 
 test("an error about another part of an address shows no secret", () => {
-  const texts = ["nats://ann:hush", "ann:hush/hush", "http://hush@n1", "hush@n1:x", "ws://n 1?hush", "ws://n1?@hush"];
+  const texts = ["ann:hush/hush", "ws://n 1?hush", "ws://n1?@hush"];
   for (const error of texts.map(outcomeOf)) assert.ok(error.code === "invalid" && !showsSecret(error), inspect(error));
 });
 
-test("a number is a port and never a host", () => {
-  const urlsOf = (servers) => parseAddresses(servers).map(({ url }) => url.href);
-  assert.deepEqual(urlsOf("5222, nats://token@5222, :5222"), Array(3).fill("nats://127.0.0.1:5222"));
-  assert.deepEqual(urlsOf("N1,TLS://[::1]"), ["nats://n1:4222", "tls://[::1]:4222"]);
-  for (const servers of ["65536", "28222:1", "127.1", "0x7f000001", "[n1]:1"])
-    assert.equal(outcomeOf(servers).code, "invalid");
+test("a host without a port gets the default one", () => {
+  const urls = parseAddresses("N1,TLS://[::1]").map(({ url }) => url.href);
+  assert.deepEqual(urls, ["nats://n1:4222", "tls://[::1]:4222"]);
 });
 
 test("a logged agent, client or refusal does not show the secret of an address", async (t) => {

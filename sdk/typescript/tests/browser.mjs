@@ -256,7 +256,7 @@ test("messages, claims, jobs and timeouts work in a browser over wss", async () 
   const tour = async (options) => {
     const agent = await globalThis.connect(options);
     const claim = await agent.claim("desk", { ttl: 60_000 });
-    await agent.publish(claim.topic, new Map([["a", new Set([1n])]]));
+    await agent.publish(claim.topic, new Map([["a", new Set([2n ** 60n + 1n])]]));
     await agent.worker("work", () => Uint8Array.of(255, 0).buffer);
     const job = await agent.submit("work");
     return [
@@ -267,5 +267,5 @@ test("messages, claims, jobs and timeouts work in a browser over wss", async () 
     ];
   };
   const results = await page.evaluate(tour, { servers: `wss://${secureAddress}`, token: "backend" });
-  assert.deepEqual(results, ['{"a":["1"]}', [255, 0], "timeout", "invalid"]);
+  assert.deepEqual(results, ['{"a":[1152921504606846977]}', [255, 0], "timeout", "invalid"]);
 });

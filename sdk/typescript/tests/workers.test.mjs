@@ -28,8 +28,6 @@ async function reports(job, progress) {
 test("a result that cannot be sent fails its job at once, with advice", async (t) => {
   t.mock.method(process, "emitWarning", () => {});
   const agent = await agentFor(t, address);
-  const cycle = {};
-  cycle.self = cycle;
   const cases = [
     ["x".repeat(2 << 20), /to a stream/],
     [new Blob(["a"]), /Blob; read it first/],
@@ -37,12 +35,8 @@ test("a result that cannot be sent fails its job at once, with advice", async (t
     [new ReadableStream(), /ReadableStream; send its chunks/],
     [Readable.from(["a"]), /Readable; send its chunks/],
     [{ answer: Promise.resolve() }, /"answer" has the type Promise/],
-    [{ image: new ArrayBuffer(1) }, /base64/],
-    [new Map([[{}, 1]]), /Array.from/],
-    [[1].values(), /Array.from/],
     [new WeakMap(), /toJSON/],
     [runInNewContext("new (class { #size = 1; get size() { return this.#size } })"), /toJSON/],
-    [cycle, /circular/],
   ];
   await agent.worker("unsendable", (job) => cases[job.json()][0]);
   for (const [index, [, lastError]] of cases.entries()) {

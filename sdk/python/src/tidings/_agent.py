@@ -291,7 +291,7 @@ class Agent:
         to: Recipient | str | None = None,
         timeout: float | None = None,
     ) -> Message:
-        """Asks the members of a topic, or one member, and returns the first answer. A failure raises `ResponderError`."""
+        """Asks the members of a topic, or one member, and returns the first answer or raises its `ResponderError`."""
         if isinstance(target, Recipient):
             if target.address is None:
                 raise InvalidError("this member subscribes to a pattern, so name a topic: ask(topic, to=member)")
