@@ -56,7 +56,7 @@ export function toJson(payload: unknown): string {
 export function fromJson(text: string): unknown {
   const value: unknown = JSON.parse(text);
   // A reviver makes the call several times slower.
-  if (!mayHaveLargeNumber([value], 0)) return value;
+  if (!mayHaveLargeNumber(value, 0)) return value;
   return exactJson.parse(text, (_key, part, context) =>
     typeof part === "number" && !isSmall(part) && /^-?\d+$/.test(context.source) ? BigInt(context.source) : part,
   );
@@ -68,14 +68,11 @@ function isSmall(number: number): boolean {
 }
 
 function mayHaveLargeNumber(value: unknown, depth: number): boolean {
+  if (typeof value === "number") return !isSmall(value);
   if (typeof value !== "object" || value === null) return false;
   if (depth > PLAIN_DEPTH_MAX) return true;
-  const parts: unknown[] = Array.isArray(value) ? value : Object.values(value);
-  for (let index = 0; index < parts.length; index++) {
-    const part = parts[index];
-    // A call for each number would make an embedding much slower.
-    if (typeof part === "number" ? !isSmall(part) : mayHaveLargeNumber(part, depth + 1)) return true;
-  }
+  if (Array.isArray(value)) return value.some((part) => mayHaveLargeNumber(part, depth + 1));
+  for (const key in value) if (mayHaveLargeNumber(value[key as keyof object], depth + 1)) return true;
   return false;
 }
 

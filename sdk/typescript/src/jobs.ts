@@ -292,8 +292,11 @@ export async function submit(
 function defaultZone({ at, cron }: SubmitOptions): string | undefined {
   const isInstant = typeof at !== "string" || /(Z|[+-]\d\d:\d\d)$/.test(at);
   if (cron === undefined && isInstant) return undefined;
+  // UTC has many names or none, and a schedule that is declared with another name would count as changed.
+  const year = new Date().getFullYear();
+  if ([0, 6].every((month) => new Date(year, month).getTimezoneOffset() === 0)) return "UTC";
   const { timeZone } = Intl.DateTimeFormat().resolvedOptions();
-  if (/^(?!Etc\/Unknown)[A-Z]/.test(timeZone ?? "")) return timeZone;
+  if (/^[A-Z]/.test(timeZone ?? "")) return timeZone;
   throw invalid('the local time zone has no name; give one, such as zone: "Europe/Berlin"');
 }
 

@@ -71,6 +71,8 @@ def _plain_value(value: Any) -> Any:
             return list(value)
         case bytes() | bytearray() | memoryview():
             raise TypeError("JSON has no form for bytes: send them as the whole payload, or encode them as text")
+    if type(value).__module__ == "numpy" and str(getattr(value, "dtype", "")).endswith("[ns]"):
+        raise TypeError("NumPy would turn a time in nanoseconds into a bare integer: convert it with astype")
     if hasattr(value, "tolist"):  # an array or a number of NumPy
         return value.tolist()
     raise TypeError(f"JSON has no form for a value of type {type(value).__name__}: convert it to bytes or plain values")
