@@ -78,6 +78,11 @@ async def test_members_and_agents_are_listed_with_wildcards_and_in_pages(servers
         assert (info.node, info.identity, info.topics_total) == ("n1", None, 1011)
 
 
+async def test_assured_message_may_be_allowed_to_reach_nobody(servers):
+    async with tidings.connect(servers[0]) as agent:
+        assert await agent.publish_assured("nobody", min_members=0) == tidings.Outcomes(True, [])
+
+
 async def test_asking_all_lists_a_failure_apart_from_the_answers(servers):
     async with tidings.connect(servers[0]) as asker, tidings.connect(servers[1], name="bob") as bob:
         questions = await bob.join("failing")

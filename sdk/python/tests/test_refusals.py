@@ -38,7 +38,7 @@ async def test_each_refusal_is_raised_by_its_call(node):
             (tidings.DeniedError, agent.run_forever()),
             (tidings.SchemaMismatchError, agent.publish("typed", {})),
             (tidings.TooLargeError, agent.publish("a", bytes(agent.nats.max_payload), headers={"A": "b"})),
-            (tidings.TooFewMembersError, agent.publish_assured("nobody", min_members=1)),
+            (tidings.TooFewMembersError, agent.publish_assured("nobody")),
             (tidings.NoRespondersError, agent.ask("nobody")),
             (tidings.TimeoutError, agent.ask("mute", timeout=0.05)),
             (tidings.UnknownTargetError, agent.publish("a", to="n9")),

@@ -13,7 +13,10 @@ import { checked, duration, encodeHeaders, type Headers } from "./wire.js";
 
 export interface AskAllOptions extends CallOptions {
   headers?: Headers | undefined;
-  /** With fewer members, nobody gets the message, and the call raises `TooFewMembersError`. */
+  /**
+   * With fewer members, nobody gets the message, and the call raises `TooFewMembersError`. The default is 1, or 0 for
+   * `askAll` and on a topic with a history.
+   */
   minMembers?: number | undefined;
 }
 
@@ -123,7 +126,7 @@ function requestOptions(connection: Connection, options: AskAllOptions, waitFor:
   const instructions = {
     "Tidings-Assured": duration(timeout),
     "Tidings-Wait-For": waitFor,
-    "Tidings-Min-Members": minMembers || undefined,
+    "Tidings-Min-Members": minMembers,
   };
   const answerTimeout = timeout + REPORT_GRACE_MS;
   return { timeout, answerTimeout, signal, headers: encodeHeaders(traced(headers), instructions) };

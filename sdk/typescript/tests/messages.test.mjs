@@ -136,6 +136,8 @@ test("an assured message reports the acknowledgement of each member", async (t) 
   const { complete, members } = await alice.publishAssured("keys", "rotate", { waitFor: "acknowledged", ...PATIENCE });
   assert.deepEqual([complete, members.map(({ outcome }) => outcome)], [true, ["acknowledged"]]);
   await assert.rejects(alice.publishAssured("keys", "rotate", { minMembers: 2 }), TooFewMembersError);
+  await assert.rejects(alice.publishAssured("nobody"), TooFewMembersError);
+  assert.deepEqual(await alice.publishAssured("nobody", "", { minMembers: 0 }), { complete: true, members: [] });
 });
 
 test("a requester cannot make a responder publish on another topic", async (t) => {

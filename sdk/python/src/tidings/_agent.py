@@ -276,7 +276,11 @@ class Agent:
         wait_for: Literal["taken", "acknowledged"] = "taken",
         min_members: int | None = None,
     ) -> Outcomes:
-        """Publishes a message, and waits until it is in each member's mailbox, or each has called `ack`."""
+        """Publishes a message, and waits until it is in each member's mailbox, or each has called `ack`.
+
+        With fewer than `min_members`, nobody gets it, and the call raises `TooFewMembersError`. The default is 1, or 0
+        on a topic with a history.
+        """
         timeout = self._connection.timeout if timeout is None else timeout
         return await _assured.publish_assured(
             self._connection, checked_name(topic), encode(payload), headers, timeout, wait_for, min_members

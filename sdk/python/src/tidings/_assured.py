@@ -75,7 +75,7 @@ def _headers(headers: Mapping[str, str] | None, timeout: float, wait_for: str, m
     options = {
         "Tidings-Assured": duration(timeout),
         "Tidings-Wait-For": wait_for,
-        "Tidings-Min-Members": str(min_members) if min_members else None,
+        "Tidings-Min-Members": None if min_members is None else str(min_members),
     }
     return encode_headers(with_trace(headers), options)
 
