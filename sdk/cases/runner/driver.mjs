@@ -1,4 +1,4 @@
-// Makes the calls of the TypeScript SDK. Reads an operation from each line of input, and prints a line with its outcome.
+// Makes the calls of the TypeScript SDK. Reads an operation from each line of input, and prints its outcome.
 
 import { existsSync, writeFileSync } from "node:fs";
 import { createInterface } from "node:readline";

@@ -86,7 +86,7 @@ function isPlain(value: unknown, depth: number): boolean {
   return Object.getPrototypeOf(value) === Object.prototype && isPlain(Object.values(value), depth);
 }
 
-/** Returns a value whose meaning `JSON.stringify` keeps. `path` has the keys that lead to it through the `outer` values. */
+/** Returns a value whose meaning `JSON.stringify` keeps. `path` leads to it through the `outer` values. */
 function plainOf(given: unknown, path: string[], outer: unknown[]): unknown {
   if (isPlain(given, 0)) return given;
   const refusal = (problem: string) => new TypeError(`${path.length > 0 ? `"${path.join(".")}"` : "it"} ${problem}`);
