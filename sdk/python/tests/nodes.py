@@ -93,16 +93,17 @@ class Node:
         with (self.directory / "log").open("a") as log:
             self.process = subprocess.Popen([self.program, "run", *self.arguments], stdout=log, stderr=log, env=env)
 
-    def wait_for_nodes(self, count: int) -> None:
+    def wait_for_nodes(self, count: int, must_vote: bool = False) -> None:
         deadline = time.monotonic() + PATIENCE
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        route = "voters" if must_vote else "nodes"
         while time.monotonic() < deadline and self.process.poll() is None:
             with contextlib.suppress(OSError):
                 if count == 1:
                     host, port = self.client.split(":")
                     return socket.create_connection((host, int(port))).close()
-                nodes = json.load(opener.open(f"http://{self.http}/v1/nodes", timeout=PATIENCE))
-                if sum(node["live"] for node in nodes) == count:
+                answer = json.load(opener.open(f"http://{self.http}/v1/{route}", timeout=PATIENCE))
+                if (len(answer["voters"]) if must_vote else sum(node["live"] for node in answer)) == count:
                     return
             time.sleep(0.02)
         raise AssertionError(f"{self.name} is not ready:\n{(self.directory / 'log').read_text()}")
@@ -160,6 +161,8 @@ def _run_cluster(directory: Path, nodes: list[Node]) -> Iterator[list[Node]]:
             node.start()
         for node in nodes:
             node.wait_for_nodes(count)
+            # A crash before all nodes vote could take the majority away.
+            node.wait_for_nodes(count, must_vote=count > 2)
         yield nodes
     finally:
         for node in nodes:

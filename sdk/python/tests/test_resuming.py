@@ -106,7 +106,7 @@ async def test_job_and_claim_move_to_another_node(tmp_path, sent):
     work = Work()
     # The reader must not wait for the hold after a crash.
     settings = '[gateway]\nlame_duck_grace = "0s"\nlame_duck_duration = "1s"\n[links]\nhold = "10m"\n'
-    with cluster(tmp_path, 2, settings) as (n1, n2):
+    with cluster(tmp_path, 3, settings) as (n1, n2, _):
         async with tidings.connect([n1.client, n2.client]) as agent, tidings.connect(n2.client) as boss:
             claim = await agent.claim("desk", ttl=LONG)
             standby = asyncio.create_task(boss.claim("desk", ttl=LONG))
@@ -114,7 +114,7 @@ async def test_job_and_claim_move_to_another_node(tmp_path, sent):
             chunks = job.follow()
             assert (await anext(chunks)).text() == "a"
             n1.process.send_signal(sent)
-            await until(lambda: agent.node == "n2")
+            await until(lambda: agent.node in ("n2", "n3"))
             work.may_go_on.set()
             assert [(chunk.restarts, chunk.text()) async for chunk in chunks] == [(True, "a"), (False, "b")]
             assert await output(job.follow(1)) == "b"

@@ -108,6 +108,10 @@ export class NodeProcess {
     }
     await Promise.all(nodes.map((node) => node.start(program)));
     for (const node of nodes) await node.meets(size);
+    // A crash before all nodes vote could take the majority away.
+    for (const node of size > 2 ? nodes : []) {
+      await eventually(async () => (await (await fetch(`http://${node.http}/v1/voters`)).json()).voters.length === size);
+    }
     return nodes;
   }
 
