@@ -172,7 +172,7 @@ pub struct JobInfo {
     pub worker_node: Option<NodeId>,
     /// The name of that worker's agent.
     pub worker: Option<AgentName>,
-    /// When it was submitted. A serial job is never earlier than the job before it, whatever the clocks say.
+    /// When it was submitted. It is never earlier than a former job with its key or serial key, whatever the clocks say.
     pub submitted: Duration,
     /// When its state last changed.
     pub changed: Duration,

@@ -411,8 +411,9 @@ impl History {
             && !self.is_retry_requested
             && !self.has_lost_store(faults, truth)
             && !self.may_have_twin(faults, truth);
-        // A serial job counts as submitted after the job before it, whose node's clock may be ahead.
-        let lead = faults.clock_skew * u32::from(self.plan.serial.is_some());
+        // A job counts as submitted after an earlier one with its key or serial key, whose node's clock may be ahead.
+        let has_predecessor = self.plan.serial.is_some() || self.is_delete_requested();
+        let lead = faults.clock_skew * u32::from(has_predecessor);
         let took = Duration::from_millis(end.took_ms) + lead + faults.clock_error();
         let has_waited = |ttl_ms| {
             self.is_retry_requested || took >= self.delay() + Duration::from_millis(ttl_ms)
