@@ -207,7 +207,9 @@ impl Cluster {
             is_last: false,
         };
         if vote.renew(&run, renewal, true, *NOW) {
-            rival.lease.confirm(&NAMES[node], *NOW, vote.bequest(*NOW));
+            rival
+                .lease
+                .confirm(&NAMES[node], *NOW, vote.bequest(*NOW), true);
         }
         if rival.lease.may_begin(&Claim, *NOW).is_ok() {
             *rival = Rival {

@@ -37,6 +37,8 @@ struct Confirmation {
     asked_at: Instant,
     /// The voter's records of the lessees that are not among the nodes of the terms.
     absent: Vec<Lessee>,
+    /// Whether the voter would still know of this node's lease after a restart.
+    is_stored: bool,
 }
 
 /// The reason for which a node may not begin exclusive work.
@@ -96,10 +98,20 @@ impl Lease {
     }
 
     /// Records that a voter has confirmed a request under the present terms.
-    pub(super) fn confirm(&mut self, voter: &NodeId, asked_at: Instant, mut absent: Vec<Lessee>) {
+    pub(super) fn confirm(
+        &mut self,
+        voter: &NodeId,
+        asked_at: Instant,
+        mut absent: Vec<Lessee>,
+        is_stored: bool,
+    ) {
         let is_present = |run: &Run| self.terms.nodes.binary_search(run).is_ok();
         absent.retain(|lessee| !lessee.run.as_ref().is_some_and(is_present));
-        let confirmation = Confirmation { asked_at, absent };
+        let confirmation = Confirmation {
+            asked_at,
+            absent,
+            is_stored,
+        };
         self.confirmations.insert(voter.clone(), confirmation);
         let times = self.confirmations.values().map(|other| other.asked_at);
         let confirmed = times.filter(|at| self.has_majority(|other| other.asked_at >= *at));
@@ -116,7 +128,7 @@ impl Lease {
             return Ok(());
         }
         let is_covered = self.terms.work.includes(applicant.work());
-        if !is_covered || !self.has_majority(|confirmation| confirmation.is_fresh(now)) {
+        if !is_covered || !self.is_on_record(now) {
             return Err(Obstacle::NoMajority);
         }
         // The voters are witnesses of this node's work only because the feature tells each of them.
@@ -173,6 +185,18 @@ impl Lease {
                 seen.run == lessee.run && seen.is_witnessed && seen.number >= lessee.number
             }) && applicant.hears_from(voter, node)
         })
+    }
+
+    /// Whether every majority knows of this node's lease, even if some of its voters restart. If too many disks are
+    /// sick for that, it is enough that all voters know of it.
+    fn is_on_record(&self, now: Instant) -> bool {
+        let fresh = self
+            .confirmations
+            .values()
+            .filter(|confirmation| confirmation.is_fresh(now));
+        let roll = self.terms.roll.as_ref();
+        self.has_majority(|confirmation| confirmation.is_fresh(now) && confirmation.is_stored)
+            || roll.is_some_and(|roll| fresh.count() == roll.voters.len())
     }
 
     fn has_majority(&self, is_counted: impl Fn(&Confirmation) -> bool) -> bool {

@@ -195,7 +195,10 @@ impl Participant {
             {
                 let has_same_nodes = nodes == self.peers.hash();
                 let is_news = |run: &Run| run != asker && !(has_same_nodes && self.peers.has(run));
-                Reply::Renewed(self.vote.lessees.list(is_news, RENEWED_BYTES_MAX, now))
+                Reply::Renewed {
+                    lessees: self.vote.lessees.list(is_news, RENEWED_BYTES_MAX, now),
+                    is_stored: true,
+                }
             }
             Request::Greet | Request::Renew { .. } => Reply::Nothing,
         };

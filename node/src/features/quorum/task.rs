@@ -17,7 +17,7 @@ use super::listing::Voters;
 use super::participant::{Participant, Role};
 use super::service::{Input, Inputs, Quorum};
 use super::store::Store;
-use super::wire::{Kind, Outcome, QuorumAnswer, QuorumQuestion};
+use super::wire::{Kind, Outcome, QuorumAnswer, QuorumQuestion, Reply};
 use crate::core::disk::Disk;
 use crate::core::questions::node_questions::NodeQuestions;
 use crate::core::questions::{Body, NotUnderstood};
@@ -218,7 +218,13 @@ impl State {
             .retain(|pending| pending.answering.as_ref().is_none_or(Answering::is_wanted));
         for mut pending in std::mem::take(&mut self.answers) {
             let is_stored = *pending.write.get_or_insert(self.store.wanted) <= self.store.written;
-            // A sick disk must not end the leases, so only a change of the roll depends on it.
+            if let Reply::Renewed {
+                is_stored: flag, ..
+            } = &mut pending.answer.reply
+            {
+                *flag = is_stored;
+            }
+            // A sick disk must not end the leases, so only a change of the roll waits for it without limit.
             let outcome = match pending.kind {
                 _ if is_stored => Outcome::Answered(Box::new(pending.answer)),
                 Kind::Greet => Outcome::Answered(Box::new(pending.answer)),

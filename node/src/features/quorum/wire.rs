@@ -59,7 +59,11 @@ pub(super) enum Reply {
     /// Answers a greeting, and a request that the receiver cannot grant under its roll.
     Nothing,
     Change(ChangeReply),
-    Renewed(Vec<Lessee>),
+    Renewed {
+        lessees: Vec<Lessee>,
+        /// False if the voter's disk has not taken the record in time, so that a restart could lose it.
+        is_stored: bool,
+    },
 }
 
 /// A node has at most one open question of each kind to a peer, so a slow disk delays only changes.

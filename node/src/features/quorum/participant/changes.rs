@@ -125,7 +125,7 @@ impl Changes {
             }
             Reply::Change(ChangeReply::Promised(Some((_, voters)))) if !is_valid(&voters) => None,
             Reply::Change(reply) => proposal.receive(roll, &asked.voter, reply, now),
-            Reply::Nothing | Reply::Renewed(_) => None,
+            Reply::Nothing | Reply::Renewed { .. } => None,
         }
     }
 

@@ -129,11 +129,11 @@ impl Renewals {
             return;
         };
         asked.is_open = false;
-        if let Reply::Renewed(lessees) = reply
+        if let Reply::Renewed { lessees, is_stored } = reply
             && asked.counts
             && !self.renewal.is_last
         {
-            self.lease.confirm(&peer.0, asked.at, lessees);
+            self.lease.confirm(&peer.0, asked.at, lessees, is_stored);
         }
     }
 }
