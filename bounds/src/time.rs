@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// A duration from `MIN` to `MAX` milliseconds, both included. Its text form is
-/// `250ms` or `1m 30s`.
+/// `250ms`, `1m 30s`, or any other that [`parse_duration`] reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Time<const MIN: u64, const MAX: u64>(Duration);
@@ -26,6 +26,30 @@ pub enum TimeError {
     /// The text is not a duration.
     #[error("{0:?} is not a time, such as 250ms or 1m 30s")]
     Text(String, #[source] humantime::DurationError),
+    /// The text has the unit `M`, which some programs read as minutes and others as months.
+    #[error("the M in {0:.80} is ambiguous; write `m` for minutes, or `months`")]
+    AmbiguousUnit(String),
+}
+
+/// Reads a duration such as `90s`, `1m 30s`, `2H`, `in 10 minutes` or `PT10M`. All settings, flags and
+/// headers use this parser.
+///
+/// # Errors
+/// When the text has another form, or has the unit `M` outside ISO 8601.
+pub fn parse_duration(text: &str) -> Result<Duration, TimeError> {
+    let lower = text.trim().to_lowercase();
+    let mut units = text.split(|letter: char| !letter.is_alphabetic());
+    let plain = match lower.strip_prefix('p') {
+        Some(iso) => {
+            // In ISO 8601, an M before the T means months.
+            let (date, time) = iso.split_once('t').unwrap_or((iso, ""));
+            date.replace('m', "M") + time
+        }
+        None if units.any(|unit| unit == "M") => return Err(TimeError::AmbiguousUnit(text.into())),
+        None if lower == "now" => return Ok(Duration::ZERO),
+        None => lower.trim_prefix("in ").to_owned(),
+    };
+    humantime::parse_duration(&plain).map_err(|source| TimeError::Text(text.into(), source))
 }
 
 impl<const MIN: u64, const MAX: u64> Time<MIN, MAX> {
@@ -57,10 +81,7 @@ impl<const MIN: u64, const MAX: u64> FromStr for Time<MIN, MAX> {
     type Err = TimeError;
 
     fn from_str(text: &str) -> Result<Self, TimeError> {
-        match humantime::parse_duration(text) {
-            Ok(value) => value.try_into(),
-            Err(source) => Err(TimeError::Text(text.into(), source)),
-        }
+        parse_duration(text)?.try_into()
     }
 }
 
@@ -117,6 +138,30 @@ mod tests {
                 let text = serde_json::to_string(&time).unwrap();
                 prop_assert_eq!(serde_json::from_str::<Time<10, 20>>(&text).unwrap(), time);
             }
+        }
+    }
+
+    #[test]
+    fn durations_mean_what_people_expect() {
+        for (text, meant) in [
+            ("in 10 minutes", "10m"),
+            ("10 Min", "10m"),
+            ("10months", "10months"),
+            ("2H", "2h"),
+            ("PT10M", "10m"),
+            ("PT0.5S", "500ms"),
+            ("P1M2DT3M", "1month 2days 3m"),
+            ("now", "0s"),
+        ] {
+            assert_eq!(human(&parse_duration(text).unwrap()).to_string(), meant);
+        }
+    }
+
+    #[test]
+    fn capital_m_is_neither_minutes_nor_months() {
+        for text in ["10M", "1h30M", "500 M"] {
+            let refusal = TimeError::AmbiguousUnit(text.into());
+            assert_eq!(parse_duration(text), Err(refusal));
         }
     }
 

@@ -75,7 +75,7 @@ pub mod claims {
 
 /// The parts of a node's [`Config`](crate::Config) and of a session's mailbox.
 pub mod config {
-    pub use tidings_bounds::{Count, CountError, Time, TimeError};
+    pub use tidings_bounds::{Count, CountError, Time, TimeError, parse_duration};
     pub use tidings_membership::Config as GossipConfig;
     pub use tidings_transport::{
         Config as LinksConfig, CongestionControl, Connecting, LinkOptions, Net, Proxy, SystemNet,

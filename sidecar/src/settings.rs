@@ -521,7 +521,7 @@ mod tests {
     /// is a number or a time, and whether it is a time.
     fn numbers_and_times() -> Vec<(String, bool)> {
         fn collect(name: &str, value: &Json, found: &mut Vec<(String, bool)>) {
-            let is_time = |text: &str| humantime::parse_duration(text).is_ok();
+            let is_time = |text: &str| tidings::config::parse_duration(text).is_ok();
             match value {
                 Json::Object(fields) => {
                     for (field, value) in fields {

@@ -1,78 +1,20 @@
 //! Reads the time at which a job is due, as people and programs write it.
 
-use std::fmt;
-use std::str::FromStr;
-use std::time::Duration;
-
 use jiff::civil::{Date, DateTime, Time, Weekday};
 use jiff::fmt::strtime;
 use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
-use serde::Deserialize;
-use tidings::config;
+use tidings::config::{self, parse_duration};
 
 /// The delay of a job: up to ten years.
-pub type Delay = Span<0>;
+pub type Delay = config::Time<0, TEN_YEARS_MS>;
 /// The interval of a schedule: from a second to ten years.
-pub type Interval = Span<1_000>;
+pub type Interval = config::Time<1_000, TEN_YEARS_MS>;
 
 const TEN_YEARS_MS: u64 = 3_653 * 86_400_000;
 
-/// A duration of up to ten years. It refuses the unit `M`, which is easily meant as minutes but would
-/// be read as months.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
-pub struct Span<const MIN_MS: u64>(config::Time<MIN_MS, TEN_YEARS_MS>);
-
-impl<const MIN_MS: u64> Span<MIN_MS> {
-    /// Returns the duration.
-    pub fn get(self) -> Duration {
-        self.0.get()
-    }
-}
-
-impl<const MIN_MS: u64> FromStr for Span<MIN_MS> {
-    type Err = DueTimeError;
-
-    fn from_str(text: &str) -> Result<Self, DueTimeError> {
-        if text
-            .split(|letter: char| !letter.is_alphabetic())
-            .any(|unit| unit == "M")
-            && !text.starts_with('P')
-        {
-            return Err(DueTimeError::AmbiguousUnit(text.into()));
-        }
-        Ok(Self(match duration(text) {
-            Some(duration) => duration.try_into()?,
-            None => text.parse()?,
-        }))
-    }
-}
-
-impl<const MIN_MS: u64> TryFrom<String> for Span<MIN_MS> {
-    type Error = DueTimeError;
-
-    fn try_from(text: String) -> Result<Self, DueTimeError> {
-        text.parse()
-    }
-}
-
-impl<const MIN_MS: u64> TryFrom<Duration> for Span<MIN_MS> {
-    type Error = config::TimeError;
-
-    fn try_from(duration: Duration) -> Result<Self, Self::Error> {
-        duration.try_into().map(Self)
-    }
-}
-
-impl<const MIN_MS: u64> fmt::Display for Span<MIN_MS> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// A time, a duration or a time zone cannot be read.
+/// A time or a time zone cannot be read.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DueTimeError {
@@ -90,26 +32,6 @@ pub enum DueTimeError {
     /// No time zone has this name.
     #[error("{0:.80} is not a time zone; use a name such as Europe/Berlin or UTC")]
     Zone(String),
-    /// A duration has the unit `M`.
-    #[error("the M in {0:.80} is ambiguous; write `m` for minutes, or `months`")]
-    AmbiguousUnit(String),
-    /// A duration is malformed or out of bounds.
-    #[error(transparent)]
-    Span(#[from] config::TimeError),
-}
-
-/// Reads a duration such as `90s`, `2H`, `in 10 minutes` or `PT10M`.
-fn duration(text: &str) -> Option<Duration> {
-    let text = text.trim().to_lowercase();
-    if text == "now" {
-        return Some(Duration::ZERO);
-    }
-    let Some(iso) = text.strip_prefix('p') else {
-        return humantime::parse_duration(text.trim_prefix("in ")).ok();
-    };
-    // In ISO 8601, an M before the T means months.
-    let (date, time) = iso.split_once('t').unwrap_or((iso, ""));
-    humantime::parse_duration(&(date.replace('m', "M") + time)).ok()
 }
 
 /// Returns the time zone with this IANA name. The zones that come with the program go before the machine's.
@@ -143,7 +65,7 @@ pub fn parse(text: &str, zone: &TimeZone, now: Timestamp) -> Result<Timestamp, D
 
 fn mistake(text: &str) -> DueTimeError {
     match text.rsplit_once(' ') {
-        _ if duration(text).is_some() => DueTimeError::Duration(text.into()),
+        _ if parse_duration(text).is_ok() => DueTimeError::Duration(text.into()),
         Some((time, offset)) if instant(&format!("{time}+{offset}")).is_some() => {
             DueTimeError::OffsetSign(text.into())
         }
@@ -310,34 +232,6 @@ mod tests {
                 .to_string()
                 .contains("%2B")
         );
-    }
-
-    #[test]
-    fn a_capital_m_is_neither_minutes_nor_months() {
-        for text in ["10M", "1h30M", "500 M"] {
-            assert_eq!(
-                text.parse::<Delay>(),
-                Err(DueTimeError::AmbiguousUnit(text.into()))
-            );
-            assert!(serde_json::from_value::<Interval>(text.into()).is_err());
-        }
-        for text in ["10m", "10months"] {
-            assert_eq!(text.parse::<Delay>().unwrap().to_string(), text);
-        }
-    }
-
-    #[test]
-    fn durations_mean_what_people_expect() {
-        for (text, meant) in [
-            ("in 10 minutes", "10m"),
-            ("10 Min", "10m"),
-            ("2H", "2h"),
-            ("PT10M", "10m"),
-            ("P1M2DT3M", "1month 2days 3m"),
-            ("now", "0s"),
-        ] {
-            assert_eq!(text.parse::<Delay>().unwrap().to_string(), meant);
-        }
     }
 
     proptest! {

@@ -163,19 +163,51 @@ fn hint(text: &str, line: &str) -> String {
     }
 }
 
-/// Makes `[identities]` and the like mean a list of one, and reads the sizes in roles.
+/// Makes `[identities]` and the like mean a list of one, and converts the numbers and switches in
+/// the tables that have no defaults.
 fn expand_short_forms(values: &mut Json) -> Result<(), String> {
     for list in ["identities", "rates", "schemas", "token_keys"] {
         if let Some(entry @ Json::Object(_)) = values.get_mut(list) {
             *entry = json!([entry]);
         }
     }
-    let roles = values.get_mut("roles").and_then(Json::as_object_mut);
-    for (name, role) in roles.into_iter().flatten() {
-        if let Some(size) = role.get_mut("payload_bytes_max") {
-            let key = format!("roles.{name}.payload_bytes_max");
-            *size = convert_value(&key, size, &json!(65_536))?;
+    let types = json!({
+        "identities": { "anonymous": false },
+        "roles": {
+            "allow_responses": { "max": 1 },
+            "audit": false,
+            "describe": false,
+            "history": false,
+            "operate": false,
+            "payload_bytes_max": 65_536,
+            "sessions_max": 100,
+            "subscriptions_max": 100,
+        },
+        "token_keys": { "submit_jobs": false },
+    });
+    for (table, entries) in values.as_object_mut().into_iter().flatten() {
+        let entries: Vec<_> = match entries {
+            Json::Object(named) => named.iter_mut().map(|(name, entry)| (format!("{table}.{name}"), entry)).collect(),
+            Json::Array(listed) => listed.iter_mut().map(|entry| (table.clone(), entry)).collect(),
+            _ => continue,
+        };
+        for (key, entry) in entries {
+            convert_like(&key, entry, &types[table])?;
         }
+    }
+    Ok(())
+}
+
+/// Converts the parts of a value whose type the example shows, and leaves the others as they are.
+fn convert_like(key: &str, value: &mut Json, example: &Json) -> Result<(), String> {
+    match example {
+        Json::Null => {}
+        Json::Object(_) => {
+            for (name, part) in value.as_object_mut().into_iter().flatten() {
+                convert_like(&format!("{key}.{name}"), part, &example[name])?;
+            }
+        }
+        _ => *value = convert_value(key, value, example)?,
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
+use tidings_bounds::parse_duration;
 
 use super::config::DELAY_MAX;
 use crate::core::message::headers::Headers;
@@ -81,8 +82,7 @@ impl Schedule {
             _ => (zone.trim(), &words[..]),
         };
         if let ["@every", interval @ ..] = words {
-            // A capital M would be read as months.
-            let interval = humantime::parse_duration(&interval.join(" ").to_lowercase());
+            let interval = parse_duration(&interval.join(" "));
             let problem = "`@every` takes a time such as 5m";
             return Self::every(
                 name,
@@ -217,7 +217,7 @@ impl Schedule {
             .ok(),
             None => Self::every(
                 name,
-                humantime::parse_duration(times.strip_prefix("every ")?).ok()?,
+                parse_duration(times.strip_prefix("every ")?).ok()?,
             )
             .ok(),
         }

@@ -24,7 +24,7 @@ pub(crate) struct DrainArgs {
     #[arg(long)]
     wait: bool,
     /// Stop waiting after this time
-    #[arg(long, value_name = "TIME", default_value = "10m", requires = "wait", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "10m", requires = "wait", value_parser = tidings::config::parse_duration)]
     timeout: Duration,
     #[command(flatten)]
     http: HttpArgs,

@@ -23,7 +23,7 @@ pub(crate) struct RequestArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     count: usize,
     /// How long to wait for the answers
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = tidings::config::parse_duration)]
     timeout: Duration,
     /// Print a JSON object for each answer, as `tidings sub` does
     #[arg(long)]

@@ -27,10 +27,10 @@ pub(crate) struct TokenArgs {
     ephemeral: bool,
     /// How long their certificates last; they survive an outage of this node for a third of that time
     /// [default: 1d]
-    #[arg(long, value_name = "TIME", requires = "ephemeral", conflicts_with_all = ["node", "cancel"], value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", requires = "ephemeral", conflicts_with_all = ["node", "cancel"], value_parser = tidings::config::parse_duration)]
     lease: Option<Duration>,
     /// How long the token is good, such as `10m` or `2d` [default: 1h]
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = tidings::config::parse_duration)]
     valid_for: Option<Duration>,
     /// End all tokens instead; nodes that have joined stay
     #[arg(long, conflicts_with_all = ["node", "nodes", "valid_for"])]

@@ -16,7 +16,7 @@ pub(crate) struct ValidityArgs {
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     valid_days: u32,
     /// The same as a duration, such as `12h` or `90s`
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "valid_days")]
+    #[arg(long, value_name = "TIME", value_parser = tidings::config::parse_duration, conflicts_with = "valid_days")]
     valid_for: Option<Duration>,
 }
 

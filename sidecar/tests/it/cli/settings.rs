@@ -173,3 +173,23 @@ fn join_reads_the_variable_of_the_proxy_setting_and_its_former_one() {
         assert!(complaint(join).contains(": --proxy:"), "{variable}");
     }
 }
+
+#[test]
+fn numbers_and_durations_mean_the_same_in_every_table_and_flag() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = path(&directory, "tidings.toml");
+    let check = ["config", "check", "--config", &config];
+    let settings = "gossip.interval = 'PT1S'\n\
+        [identities]\nname = 'guest'\nrole = 'few'\nanonymous = 'true'\n\
+        [roles.few]\nsessions_max = '1_000'\nsubscriptions_max = '7'\noperate = 'no'\n\
+        allow_responses = { max = '3', expires = 'PT1M' }";
+    fs::write(&config, settings).unwrap();
+    let result: toml::Table = printed(&check).parse().unwrap();
+    assert_eq!(result["gossip"]["interval"].as_str(), Some("1s"));
+
+    fs::write(&config, "links.hold = '5M'").unwrap();
+    for arguments in [&check[..], &["request", "a", "", "--timeout", "5M"]] {
+        let told = text(&tidings(arguments).output().unwrap().stderr);
+        assert!(told.contains("the M in 5M is ambiguous"), "{told}");
+    }
+}

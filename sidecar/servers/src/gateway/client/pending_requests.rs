@@ -363,8 +363,8 @@ fn limit(payload: &[u8]) -> anyhow::Result<Duration> {
     let text = String::from_utf8_lossy(payload);
     let limit = match text.trim() {
         "" => BARRIER_TIMEOUT,
-        text => humantime::parse_duration(text)
-            .map_err(|error| anyhow!("the payload is not a time to wait, such as 2s: {error}"))?,
+        text => tidings::config::parse_duration(text)
+            .map_err(|error| anyhow!("the payload is not a time to wait: {error}"))?,
     };
     if limit > BARRIER_TIMEOUT_MAX {
         bail!("the time to wait is too long, the limit is {BARRIER_TIMEOUT_MAX:?}");

@@ -33,7 +33,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(super) hang_timeout: Option<Duration>,
     /// How long running calls may take after SIGTERM or Ctrl-C. A second signal ends them at once
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = tidings::config::parse_duration)]
     pub(super) stop_timeout: Duration,
     /// Also serve anonymous callers, and callers on nodes without identities although your own node has identities
     #[arg(long)]
@@ -75,7 +75,7 @@ impl Options {
 
 /// A shorter time would end healthy sessions between two heartbeats.
 fn parse_time(text: &str) -> anyhow::Result<Duration> {
-    let time = humantime::parse_duration(text)?;
+    let time = tidings::config::parse_duration(text)?;
     ensure!(time >= Duration::from_secs(2), "the minimum is 2s");
     Ok(time)
 }
