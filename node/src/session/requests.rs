@@ -32,6 +32,8 @@ use crate::features::kept::request::{Keep, KeepError};
 pub struct Gathered {
     /// The first answer of each member that has answered, in the order of arrival.
     pub answers: Vec<Answer>,
+    /// The answers that report a [failure](Message::responder_error). They are not among `answers`.
+    pub failed: Vec<Answer>,
     /// The members that have not answered, with the outcome of the question, by node and member.
     pub silent: Vec<MemberOutcome>,
 }
@@ -46,7 +48,7 @@ pub struct Answer {
     pub message: Arc<Message>,
 }
 
-/// Why a request has no answer.
+/// Why a request has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
@@ -66,10 +68,36 @@ pub enum RequestError {
         /// How long the session waited.
         limit: Duration,
     },
+    /// The first answer reports a failure.
+    #[error("the responder on {topic} has failed: {error}")]
+    Failed {
+        /// The topic.
+        topic: Topic,
+        /// What the responder has reported.
+        error: ResponderError,
+    },
     /// The request was not published.
     #[error("the request was not published")]
     Publish(#[from] BroadcastError),
 }
+
+/// A failure that an answer reports in the headers of NATS services.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}{}", code.as_ref().map_or_default(|code| format!(" (code {code})")))]
+#[non_exhaustive]
+pub struct ResponderError {
+    /// The value of [`ERROR_HEADER`], or else the payload as text.
+    pub reason: String,
+    /// The value of [`ERROR_CODE_HEADER`], such as `500`.
+    pub code: Option<String>,
+    /// The payload of the answer, which may have details.
+    pub payload: Bytes,
+}
+
+/// The header in which a responder says why it has failed.
+pub const ERROR_HEADER: &str = "Nats-Service-Error";
+/// The header with the code of a responder's failure.
+pub const ERROR_CODE_HEADER: &str = "Nats-Service-Error-Code";
 
 /// Where to send the answer to a message. It does not hold the message itself.
 #[derive(Debug, Clone)]
@@ -173,7 +201,10 @@ impl Session {
             Ok(Ok(false)) => RequestError::NoResponders { topic },
             Ok(Ok(true)) | Err(_) => match timeout_at(until, reply_inbox.answer()).await {
                 Ok(Ok(answer)) if answer.is_unread_notice() => RequestError::NoResponders { topic },
-                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Ok(answer)) => match answer.responder_error() {
+                    Some(error) => RequestError::Failed { topic, error },
+                    None => return Ok(answer),
+                },
                 Ok(Err(_)) => BroadcastError::Ended.into(),
                 Err(_) => RequestError::TimedOut { topic, limit },
             },
@@ -219,9 +250,13 @@ impl Session {
         }
         let silent = outcomes.into_iter();
         let silent = silent.filter(|asked| !has_answered(&answers, asked.member));
+        let silent = silent.collect();
+        let has_failed = |answer: &Answer| answer.message.responder_error().is_some();
+        let (failed, answers) = answers.into_iter().partition(has_failed);
         Ok(Gathered {
-            silent: silent.collect(),
             answers,
+            failed,
+            silent,
         })
     }
 
@@ -344,6 +379,19 @@ impl Session {
 }
 
 impl Message {
+    /// Returns the failure that this answer reports, if it has [`ERROR_HEADER`] or [`ERROR_CODE_HEADER`].
+    pub fn responder_error(&self) -> Option<ResponderError> {
+        let reason = self.headers.get(ERROR_HEADER);
+        let code = self.headers.get(ERROR_CODE_HEADER);
+        reason.or(code)?;
+        let reason = reason.filter(|reason| !reason.is_empty());
+        Some(ResponderError {
+            reason: reason.map_or_else(|| String::from_utf8_lossy(&self.payload).into(), Into::into),
+            code: code.map(Into::into),
+            payload: self.payload.clone(),
+        })
+    }
+
     /// Whether this is the notice that a request was [returned unread](Session::return_unread).
     #[inline]
     pub fn is_unread_notice(&self) -> bool {

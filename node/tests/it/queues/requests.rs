@@ -250,3 +250,24 @@ async fn gather_does_not_wait_for_members_that_answered_left_or_died() {
     assert_eq!((nobody.answers.len(), nobody.silent.len()), (0, 0));
     cluster.leave().await;
 }
+
+#[tokio::test]
+async fn failed_responder_fails_a_request_and_is_listed_apart_by_gather() {
+    let cluster = cluster(1).await;
+    let node = &cluster.nodes()[0];
+    let (responder, mut inbox) = open_session(node);
+    join(&responder, "sum", "");
+    tokio::spawn(async move {
+        while let Ok(question) = inbox.recv().await {
+            let headers = tidings::Headers::default().with("Nats-Service-Error", "overflow");
+            responder.answer_with(&question, headers.unwrap(), "").unwrap();
+        }
+    });
+    let (asker, _inbox) = open_session(node);
+    let failure = asker.request(message("sum", ""), DEADLINE).await.unwrap_err();
+    assert_eq!(failure.to_string(), "the responder on sum has failed: overflow");
+    let gathered = asker.gather(message("sum", ""), DEADLINE.try_into().unwrap());
+    let gathered = gathered.await.unwrap();
+    assert_eq!((gathered.answers.len(), gathered.failed.len()), (0, 1));
+    cluster.leave().await;
+}

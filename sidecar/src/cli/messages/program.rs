@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
+use tidings::requests::{ERROR_CODE_HEADER, ERROR_HEADER};
 use tidings::{Headers, Message, Pattern, Sender, Topic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, ChildStdout, Command};
@@ -214,8 +215,8 @@ pub(crate) fn answer(
     }
     if let Err(problem) = &result {
         headers = headers
-            .with("Nats-Service-Error-Code", "500")?
-            .with("Nats-Service-Error", problem)?;
+            .with(ERROR_CODE_HEADER, "500")?
+            .with(ERROR_HEADER, problem)?;
     }
     let is_withheld = result.is_err() && is_acknowledgement(&reply_to);
     let answer = Message::new(reply_to, result.unwrap_or_default()).with_headers(headers);

@@ -1,7 +1,9 @@
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::Args;
+use tidings::Message;
+use tidings::requests::RequestError;
 use tokio::time::timeout;
 
 use crate::cli::client::connection::is_no_responders;
@@ -12,7 +14,8 @@ use crate::cli::output;
 
 /// Publish a request and print the answers, one line each
 ///
-/// Fails if nobody is subscribed to the topic, or if too few answers arrive in time.
+/// Fails if nobody is subscribed to the topic, if a responder reports an error, or if too
+/// few answers arrive in time. A binary answer is printed without a newline.
 #[derive(Debug, Args)]
 pub(crate) struct RequestArgs {
     #[command(flatten)]
@@ -39,23 +42,43 @@ pub(crate) async fn request(args: RequestArgs) -> anyhow::Result<()> {
     client.publish(&message).await?;
     client.flush().await?;
     let (topic, mut count) = (message.topic, 0);
+    let mut failures = Vec::new();
     let answers = async {
         while count < args.count {
             let answer = client.next().await?;
             if is_no_responders(&answer) {
                 bail!("nobody listens on {topic}");
             }
-            output::write_stdout(format_line(&answer, args.json))?;
+            let failure = answer.responder_error();
+            if args.json || failure.is_none() {
+                print(&answer, args.json)?;
+            }
+            failures.extend(failure.map(|error| {
+                let topic = topic.clone();
+                RequestError::Failed { topic, error }.to_string()
+            }));
             count += 1;
         }
         Ok(())
     };
-    let Ok(answered) = timeout(args.timeout, answers).await else {
-        let wait = humantime::format_duration(args.timeout);
-        match count {
-            0 => bail!("no answer on {topic} within {wait}"),
-            _ => bail!("only {count} of {} answers within {wait}", args.count),
+    match timeout(args.timeout, answers).await {
+        Ok(answered) => answered?,
+        Err(_) => {
+            let wait = humantime::format_duration(args.timeout);
+            failures.push(match count {
+                0 => format!("no answer on {topic} within {wait}"),
+                _ => format!("only {count} of {} answers within {wait}", args.count),
+            });
         }
-    };
-    answered
+    }
+    ensure!(failures.is_empty(), failures.join("\n"));
+    Ok(())
+}
+
+fn print(answer: &Message, as_json: bool) -> anyhow::Result<()> {
+    let is_text = str::from_utf8(&answer.payload).is_ok_and(|text| !text.contains('\0'));
+    match as_json || is_text {
+        true => output::write_stdout(format_line(answer, as_json)),
+        false => output::write_payload(answer.payload.to_vec()),
+    }
 }

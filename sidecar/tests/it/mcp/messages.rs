@@ -368,3 +368,20 @@ async fn agent_learns_that_its_kept_message_is_not_stored() {
         );
     }
 }
+
+#[tokio::test]
+async fn failed_responder_fails_the_request() {
+    let server = TestServer::start().await;
+    let agent = server.agent();
+    let inbox = agent.subscribe("sum").await;
+    let failing = async {
+        let question = agent.receive(&inbox, 30).await.unwrap();
+        let headers = json!([{ "name": "Nats-Service-Error-Code", "value": "400" }]);
+        let topic = &question["messages"][0]["reply_to"];
+        let answer = json!({ "topic": topic, "payload": "overflow", "headers": headers });
+        agent.tool("publish", answer).await.unwrap();
+    };
+    let asking = agent.tool("request", json!({ "topic": "sum", "payload": "" }));
+    let failure = tokio::join!(asking, failing).0.unwrap_err();
+    assert!(failure.contains("has failed: overflow (code 400)"), "{failure}");
+}

@@ -167,6 +167,7 @@ impl From<RequestError> for ToolError {
             RequestError::NoResponders { .. } => Self(format!(
                 "The request reached nobody: {error}. Call topics to see which topics have subscribers, or try again later."
             )),
+            RequestError::Failed { .. } => Self(format!("The request has arrived, but {error}")),
             error => Self(format!(
                 "There is no answer: {error}. A subscriber may still act on the request. Try again with a longer timeout_seconds."
             )),

@@ -129,7 +129,12 @@ fn a_request_prints_what_is_answered_or_fails() {
     let answered = ask(&["sum", "6 * 7"]);
     assert_eq!(text(&answered.stdout), "42\n");
     assert_eq!(text(&ask(&["sum.up", "what"]).stdout), "what on sum.up\n");
+    let failed = ask(&["sum.none", "what"]);
+    assert_eq!((failed.status.code(), failed.stdout.len()), (Some(1), 0));
+    let told = text(&failed.stderr);
+    assert!(told.contains("the responder on sum.none has failed: "), "{told}");
     let failed = ask(&["--json", "sum.none", "what"]);
+    assert_eq!(failed.status.code(), Some(1));
     let failed: Value = serde_json::from_slice(&failed.stdout).unwrap();
     assert_eq!(failed["headers"]["Nats-Service-Error-Code"], json!(["500"]));
 
@@ -140,6 +145,14 @@ fn a_request_prints_what_is_answered_or_fails() {
         "error: only 1 of 2 answers within 200ms"
     );
     assert_eq!(one.end().0, Some(0));
+}
+
+#[test]
+fn binary_answer_is_printed_as_it_was_sent() {
+    let node = Node::start(&[]);
+    let _answerer = node.answerer(&["image", "--run", r"printf '\377\330'"]);
+    let answered = output(&["request", "--server", &node.client, "image", ""]);
+    assert_eq!(answered.stdout, [0xff, 0xd8]);
 }
 
 #[test]

@@ -6,11 +6,12 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::process::{Node, Running, lines, path, printed, tidings, until};
+use super::process::{Node, Running, lines, output, path, printed, text, tidings, until};
 
+/// Returns the answer as JSON, even if it reports a failure.
 fn request(node: &Node, payload: &str) -> String {
     let request = ["request", "a", payload, "--json", "--timeout=60s"];
-    printed(&[&request[..], &["--server", &node.client]].concat())
+    text(&output(&[&request[..], &["--server", &node.client]].concat()).stdout)
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `tidings sub --run`.
 
-use super::process::{Node, lines, output, path, printed, text};
+use super::process::{Node, complaint, lines, output, path, printed, text, tidings};
 use crate::client::Client;
 
 #[test]
@@ -42,14 +42,13 @@ fn failed_program_is_retried_and_the_asker_gets_its_last_result() {
         "request",
         "a",
         "job",
-        "--json",
         "--timeout=60s",
         "--server",
         &node.client,
     ];
-    assert!(printed(&request).contains("exit status: 1"));
+    assert!(complaint(tidings(&request)).contains("exit status: 1"));
     worker.says("giving up");
-    assert!(printed(&request).contains(r#""payload":"job""#));
+    assert_eq!(printed(&request), "job\n");
 }
 
 #[test]
@@ -57,19 +56,19 @@ fn output_beyond_the_limit_is_an_error_answer_and_the_worker_goes_on() {
     let node = Node::start(&[]);
     let _worker = node.subscriber(&["a", "--run", "n=$(cat); yes | head -c $n"]);
     let request = |bytes| {
-        printed(&[
+        tidings(&[
             "request",
             "a",
             bytes,
-            "--json",
             "--timeout=60s",
             "--server",
             &node.client,
         ])
     };
-    assert!(request("2000000").contains("(payload_bytes_max) is 1048576"));
-    assert!(request("9000000000").contains("exceeds 64 MiB"));
-    assert!(request("1").contains(r#""payload":"y""#));
+    assert!(complaint(request("2000000")).contains("(payload_bytes_max) is 1048576"));
+    assert!(complaint(request("9000000000")).contains("exceeds 64 MiB"));
+    let answer = request("1").output().unwrap();
+    assert_eq!(text(&answer.stdout), "y\n");
 }
 
 #[tokio::test]
