@@ -275,8 +275,10 @@ impl Agent {
         let number = self.assured;
         let mut payload = format!("assured {} {number} ", self.number).into_bytes();
         payload.resize(payload.len().max(bytes), b'.');
-        let message = Message::new(topic.clone(), payload);
-        let members = self.node.members(self.session.scope(), &topic.into());
+        let message = Message::new(topic.clone(), payload).requiring_members(0);
+        let view = self.node.view();
+        let mut members = view.members(self.session.scope(), &topic.into());
+        members.extend(view.held_members(self.session.scope(), &topic.into()));
         let assured = self.session.broadcast_assured(message, options)?;
         self.assured += 1;
         let (session, journal) = (self.number, self.journal.clone());

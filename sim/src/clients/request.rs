@@ -86,6 +86,8 @@ impl Request {
     async fn gather(&self, number: SessionNumber, session: &Session) {
         let limit = self.limit.try_into();
         let limit = limit.expect("a plan has times that can be");
+        let view = self.node.view();
+        let held = view.held_members(&server::scope(), &(&self.topic).into());
         let (question, message, began) = self.begin(number);
         let Gathered {
             answers, silent, ..
@@ -107,8 +109,10 @@ impl Request {
             }
             read.extend(said);
         }
+        // The oracle knows only the members that the view has shown.
         let silent = silent
             .iter()
+            .filter(|report| held.iter().all(|held| held.member != report.member))
             .map(|report| (report.member, report.outcome))
             .collect();
         self.journal.record(TraceEvent::Gathered {
