@@ -384,7 +384,8 @@ impl Gossip {
             self.feed.set_held(self.peers.held(), &remote, links);
         }
         // Replaces only the remote part, because local joins may have happened meanwhile.
-        self.views.set_peers(remote, gone, has_caught_up);
+        self.views
+            .set_peers(remote, self.feed.held(), gone, has_caught_up);
         self.views.adopt(&described);
         // The transport dials in this order, and not all nodes should begin with the same peer.
         observed.met.shuffle(&mut rand::rng());

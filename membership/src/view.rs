@@ -43,6 +43,8 @@ use crate::{AgentName, MemberId, Metadata, Pattern, QueueGroup, Scope, Topic};
 pub struct View {
     pub(crate) local: Arc<NodeView>,
     pub(crate) remote: Nodes,
+    /// The peers that are down, but whose routes are kept. Only [`View::held_members`] reads them.
+    pub(crate) held: Nodes,
     /// Known nodes that are not live, sorted by name.
     pub(crate) gone: Arc<Vec<NodeSummary>>,
     /// Whether a peer has told this node of the others. A peer may be live before that.
@@ -127,6 +129,7 @@ impl View {
         Self {
             local: Arc::new(local),
             remote: Nodes::new(),
+            held: Nodes::new(),
             gone: Arc::default(),
             has_caught_up: false,
             gaps: Arc::default(),
@@ -196,6 +199,14 @@ impl View {
     pub fn members(&self, scope: &Scope, pattern: &Pattern) -> Vec<Member> {
         self.all()
             .flat_map(|node| members(node, scope, pattern))
+            .collect()
+    }
+
+    /// Returns the members of a topic on peers that are down, and for which broadcasts are still
+    /// buffered. They are not among its [`members`](Self::members).
+    pub fn held_members(&self, scope: &Scope, pattern: &Pattern) -> Vec<Member> {
+        let held = self.held.values();
+        held.flat_map(|node| members(node, scope, pattern))
             .collect()
     }
 

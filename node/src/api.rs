@@ -240,7 +240,10 @@ pub mod policy {
 /// Start at [`Session::request`] and [`Session::gather`].
 pub mod requests {
     pub use crate::core::message::sender_headers::FROM_HEADER;
-    pub use crate::session::requests::{Answer, AnswerError, Asker, ERROR_CODE_HEADER, ERROR_HEADER, Gathered, RequestError, ResponderError};
+    pub use crate::session::requests::{
+        Answer, AnswerError, Asker, ERROR_CODE_HEADER, ERROR_HEADER, Gathered, RequestError,
+        ResponderError,
+    };
 }
 
 /// Streams: output that is written bit by bit, and that others can read from any point.

@@ -34,6 +34,13 @@ impl SinkFeed {
         self.known.clone()
     }
 
+    /// Returns the known peers that are down.
+    pub(crate) fn held(&self) -> Nodes {
+        let held = self.held.iter().filter_map(|run| self.known.get(&run.node));
+        held.map(|peer| (peer.run.node.clone(), Arc::clone(peer)))
+            .collect()
+    }
+
     /// Whether the sink knows this incarnation.
     pub(crate) fn has(&self, run: &NodeRun) -> bool {
         self.known

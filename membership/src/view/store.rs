@@ -125,6 +125,7 @@ impl ViewStore {
             *outline = Arc::new(View {
                 local: bare(&view.local),
                 remote,
+                held: Nodes::new(),
                 ..view
             });
             true
@@ -327,12 +328,16 @@ impl ViewStore {
     pub(crate) fn set_peers(
         &self,
         remote: Nodes,
+        held: Nodes,
         gone: Arc<Vec<NodeSummary>>,
         has_caught_up: bool,
     ) {
         self.change_outline(|view| {
             let view = Arc::make_mut(view);
-            (view.remote, view.gone, view.has_caught_up) = (remote, gone, has_caught_up);
+            view.remote = remote;
+            view.held = held;
+            view.gone = gone;
+            view.has_caught_up = has_caught_up;
             true
         });
     }
@@ -411,7 +416,7 @@ mod tests {
             peer.join(scope, &topic(pattern), entry(n));
         }
         let remote = Nodes::unit(peer.run.node.clone(), Arc::new(peer));
-        views.set_peers(remote, Arc::default(), true);
+        views.set_peers(remote, Nodes::new(), Arc::default(), true);
         for (n, scope, pattern) in [(4, &second, "z.>"), (5, &first, "b"), (6, &first, "b")] {
             views.join(scope, &topic(pattern), entry(n), 0).unwrap();
         }
@@ -467,7 +472,7 @@ mod tests {
         let named = remote
             .iter()
             .map(|node| (node.run.node.clone(), Arc::clone(node)));
-        views.set_peers(named.collect(), Arc::default(), true);
+        views.set_peers(named.collect(), Nodes::new(), Arc::default(), true);
         views.adopt(&remote);
     }
 
@@ -579,8 +584,8 @@ mod tests {
                 })
                 .collect();
             while !joins.iter().all(|join| join.is_finished()) {
-                views.set_peers(Nodes::new(), Arc::default(), true);
-                views.set_peers(remote.clone(), Arc::default(), true);
+                views.set_peers(Nodes::new(), Nodes::new(), Arc::default(), true);
+                views.set_peers(remote.clone(), Nodes::new(), Arc::default(), true);
             }
         });
         let view = views.snapshot();

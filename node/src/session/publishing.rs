@@ -112,7 +112,8 @@ impl Session {
     /// message is never dropped because of [congestion](crate::Congestion). Like any other, it
     /// may ask the session to wait for [room](Self::room).
     ///
-    /// A message to nobody is complete, unless it [requires members](Message::requiring_members).
+    /// By default a message to nobody is [refused](Message::requiring_members). A member on a node that
+    /// is down has the outcome [`NodeLost`](crate::assured::Outcome::NodeLost) for as long as messages are held for it.
     ///
     /// # Errors
     /// As [`broadcast`](Self::broadcast), when required members are missing, and when more than 256

@@ -386,7 +386,8 @@ impl Message {
         reason.or(code)?;
         let reason = reason.filter(|reason| !reason.is_empty());
         Some(ResponderError {
-            reason: reason.map_or_else(|| String::from_utf8_lossy(&self.payload).into(), Into::into),
+            reason: reason
+                .map_or_else(|| String::from_utf8_lossy(&self.payload).into(), Into::into),
             code: code.map(Into::into),
             payload: self.payload.clone(),
         })

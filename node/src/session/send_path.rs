@@ -117,12 +117,17 @@ impl SessionState {
         let is_recorded = self.has_history(&message);
         self.check_peers(&message, &Audience::Everyone, is_recorded)?;
         let view = self.node.membership.view();
-        let mut members = view.members(&self.routes.scope, &Pattern::from(&message.topic));
+        let topic = Pattern::from(&message.topic);
+        let mut members = view.members(&self.routes.scope, &topic);
+        let held = view.held_members(&self.routes.scope, &topic);
         if skips_itself {
             let subscriptions = self.subscriptions.lock();
             members.retain(|listed| !subscriptions.made.contains_key(&listed.member));
         }
-        quorum::check(&message, &members)?;
+        // Without a live member, the result still says what happened if it lists held members, the
+        // copies in the history, or the answers to a question.
+        let needs_member = held.is_empty() && !is_recorded && message.reply_to.is_none();
+        quorum::check(&message, &members, needs_member)?;
         let _annotations = self.annotate(&mut message, true);
         self.stamp(&mut message);
         let publisher = Publisher {
@@ -139,7 +144,7 @@ impl SessionState {
             (publisher, charge, Arc::clone(&self.budget)),
             &message,
             options,
-            members,
+            (members, held),
             &view,
         )?;
         let safety = recording.map(|recording| {

@@ -82,7 +82,9 @@ async fn every_way_to_publish_asks_the_same_permissions() {
             session.direct(name, message(topic)).map(drop),
             session.direct_from(name, message(topic)).map(drop),
             session.send_to(to, message(topic)).map(drop),
-            session.broadcast_assured(message(topic), options).map(drop),
+            session
+                .broadcast_assured(message(topic).requiring_members(0), options)
+                .map(drop),
         ];
         for (way, result) in results.into_iter().enumerate() {
             assert_eq!(result.is_ok(), allowed, "{topic}, way {way}");

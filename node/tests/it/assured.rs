@@ -135,10 +135,14 @@ async fn the_publisher_learns_that_every_member_has_taken_the_message_once() {
 }
 
 #[tokio::test]
-async fn a_message_without_members_completes_at_once() {
+async fn a_message_without_members_is_refused_unless_it_requires_none() {
     let node = Node::start(Config::default(), None).await.unwrap();
     let (session, _inbox) = node.session(SessionOptions::default()).unwrap();
-    let assured = session.broadcast_assured(message(1), ACKNOWLEDGED).unwrap();
+    let refused = session.broadcast_assured(message(1), ACKNOWLEDGED);
+    assert_matches!(refused, Err(BroadcastError::TooFewMembers { min: 1, .. }));
+    let assured = session
+        .broadcast_assured(message(1).requiring_members(0), ACKNOWLEDGED)
+        .unwrap();
     let outcomes = outcomes(assured).await;
     assert!(outcomes.is_complete() && outcomes.members.is_empty());
 }

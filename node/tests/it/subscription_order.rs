@@ -48,7 +48,7 @@ async fn request_never_overtakes_a_topic_a_wildcard_or_a_queue_group() {
         caller.broadcast(message("ask")).unwrap();
         next(&mut requests).await;
         assert_token_arrives(&tool, &format!("{number}.token"), &mut tokens).await;
-        let assured = message(&format!("{number}.token"));
+        let assured = message(&format!("{number}.token")).requiring_members(0);
         tool.broadcast_assured(assured, AssuredOptions::default())
             .unwrap()
             .await;

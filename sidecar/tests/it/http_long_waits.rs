@@ -76,7 +76,10 @@ async fn only_a_long_timeout_needs_a_place_for_long_lived_requests() {
         http_connections_max: Count::of::<1>(),
         ..HttpConfig::default()
     };
-    for (query, status) in [("?assured=30s", "200"), ("?assured=31s", "503")] {
+    for (query, status) in [
+        ("?assured=30s&min_members=0", "200"),
+        ("?assured=31s", "503"),
+    ] {
         let server = HttpServer::start_with(Config::default(), without_places.clone()).await;
         let response = publish(&server, query, 0).await;
         assert_eq!(response.split(' ').nth(1), Some(status), "{response:?}");

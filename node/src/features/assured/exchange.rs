@@ -70,27 +70,38 @@ impl AssuredMessages {
     }
 
     /// Sends a message to these members of the view, but to only one of each queue group, and
-    /// tracks the outcome with each.
+    /// tracks the outcome with each. The `held` members are reported as lost with their nodes.
     pub(crate) fn publish(
         &self,
         routes: &Routes,
         (publisher, charge, budget): (Publisher, Charge, Arc<Budget>),
         message: &Arc<Message>,
         options: AssuredOptions,
-        members: Vec<Member>,
+        (members, mut held): (Vec<Member>, Vec<Member>),
         view: &View,
     ) -> Result<(Accepted, Dispatch), BroadcastError> {
         let broker = &*self.broker;
         let started = broker.counters.traffic().start(1);
         let reader = routes.read();
         let matching = reader.matching(&message.topic);
-        let (members, chosen) = self.choose(members, &matching)?;
+        let (mut members, chosen) = self.choose(members, &matching)?;
         let nodes: HashSet<NodeId> = members.iter().map(|member| member.node.clone()).collect();
         let chosen_ids: HashSet<MemberId> = chosen.iter().map(|(_, member)| *member).collect();
 
-        let shown_groups: HashSet<_> = members.iter().flat_map(|member| &member.queue).collect();
+        let mut groups: HashSet<_> = members
+            .iter()
+            .filter_map(|member| member.queue.clone())
+            .collect();
         let mut new_groups = matching.groups();
-        new_groups.retain(|group| !shown_groups.contains(group.name));
+        new_groups.retain(|group| !groups.contains(group.name));
+        // A held member stands for its queue group only if no other member does.
+        held.retain(|member| {
+            member
+                .queue
+                .clone()
+                .is_none_or(|queue| groups.insert(queue))
+        });
+        members.extend(held);
 
         let mut dispatch = Dispatch::default();
         let batch = Batch::single(message);
@@ -110,8 +121,8 @@ impl AssuredMessages {
         };
         let tracker = &self.tracker;
         let accepted = tracker.begin(assured, options, members, destination, send)?;
-        // Peers with members that the view does not show yet get the message, too. Nobody
-        // waits for their outcomes.
+        // Held peers get the message too, and so do peers with members that the view does not show
+        // yet. Nobody waits for their outcomes.
         let is_new = |remote: &PeerHandle| !nodes.contains(&remote.node);
         let none = ChosenPeers::default();
         broker.send(&matching, is_new, none, &mut outgoing, &mut dispatch);

@@ -70,7 +70,7 @@ pub struct MemberOutcome {
 }
 
 /// The outcome of an assured message for every member that the publisher's node showed
-/// when it was published, sorted by node and member.
+/// or held messages for when it was published, sorted by node and member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Outcomes {
@@ -107,9 +107,8 @@ impl Default for AssuredOptions {
 
 impl Outcomes {
     /// Whether every member has taken the message, or acknowledged it if the publisher
-    /// waited for that. True if there are no members, so
-    /// [require](crate::Message::requiring_members) some. On a topic with a history, the
-    /// message must also be [safe](Copies::is_safe).
+    /// waited for that. On a topic with a history, the message must also be
+    /// [safe](Copies::is_safe).
     pub fn is_complete(&self) -> bool {
         let is_met = |member: &MemberOutcome| match member.outcome {
             Outcome::Acknowledged => true,

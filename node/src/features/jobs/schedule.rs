@@ -215,11 +215,7 @@ impl Schedule {
                 },
             )
             .ok(),
-            None => Self::every(
-                name,
-                parse_duration(times.strip_prefix("every ")?).ok()?,
-            )
-            .ok(),
+            None => Self::every(name, parse_duration(times.strip_prefix("every ")?).ok()?).ok(),
         }
     }
 }

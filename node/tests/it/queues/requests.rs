@@ -260,12 +260,20 @@ async fn failed_responder_fails_a_request_and_is_listed_apart_by_gather() {
     tokio::spawn(async move {
         while let Ok(question) = inbox.recv().await {
             let headers = tidings::Headers::default().with("Nats-Service-Error", "overflow");
-            responder.answer_with(&question, headers.unwrap(), "").unwrap();
+            responder
+                .answer_with(&question, headers.unwrap(), "")
+                .unwrap();
         }
     });
     let (asker, _inbox) = open_session(node);
-    let failure = asker.request(message("sum", ""), DEADLINE).await.unwrap_err();
-    assert_eq!(failure.to_string(), "the responder on sum has failed: overflow");
+    let failure = asker
+        .request(message("sum", ""), DEADLINE)
+        .await
+        .unwrap_err();
+    assert_eq!(
+        failure.to_string(),
+        "the responder on sum has failed: overflow"
+    );
     let gathered = asker.gather(message("sum", ""), DEADLINE.try_into().unwrap());
     let gathered = gathered.await.unwrap();
     assert_eq!((gathered.answers.len(), gathered.failed.len()), (0, 1));

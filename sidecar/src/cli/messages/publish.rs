@@ -40,7 +40,8 @@ pub(crate) struct PublishArgs {
     /// the outcome for each, and fail unless all have taken it
     #[arg(long, conflicts_with_all = ["count", "local", "node", "member"])]
     assured: bool,
-    /// Fail, and send nothing, unless the topic has this many members; a queue group counts as one
+    /// Fail, and send nothing, unless the topic has this many members; a queue group counts
+    /// as one [default: 1, or 0 on a topic with a history]
     #[arg(long, value_name = "N", requires = "assured")]
     min_members: Option<usize>,
     /// How long to wait for the members, 1 ms to 10 min
@@ -163,7 +164,6 @@ async fn assured(
     as_json: bool,
 ) -> anyhow::Result<()> {
     let inbox = client.open_inbox().await?;
-    let topic = message.topic.clone();
     message.headers = message
         .headers
         .with("Tidings-Assured", &timeout.to_string())?;
@@ -172,11 +172,6 @@ async fn assured(
         true => serde_json::to_string(&answer)? + "\n",
         false => render(&answer),
     })?;
-    if answer.members.is_empty() {
-        output::write_stderr(format_args!(
-            "warning: {topic} has no members; --min-members 1 makes that an error"
-        ));
-    }
     let wanted = match answer.wait_for {
         WaitFor::Acknowledged => Outcome::Acknowledged,
         _ => Outcome::Taken,

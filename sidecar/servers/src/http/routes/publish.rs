@@ -44,7 +44,8 @@ struct PublishQuery {
     /// with each member. An assured message always goes to all members. With more than 30 s, the request
     /// counts as long-lived.
     assured: Option<AssuredWait>,
-    /// Refuses an assured message if the topic has fewer members. A queue group counts as one.
+    /// Refuses an assured message if the topic has fewer members. A queue group counts as one. Defaults to 1,
+    /// or to 0 on a topic with a history.
     min_members: Option<usize>,
 }
 
