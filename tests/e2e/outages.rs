@@ -73,8 +73,25 @@ async fn only_broadcasts_are_held_for_a_node_that_is_down() -> Result<()> {
     }
     ensure!(cluster.metric(&[1], "tidings_peers_held").await? == 1.0);
 
+    let _live = Inbox::open(&near, "t").await?;
+    for topic in ["jobs", "t"] {
+        let publish = [
+            "pub",
+            topic,
+            "assured",
+            "--assured",
+            "--server",
+            &near.client,
+        ];
+        let output = tidings(publish).output()?;
+        let outcomes = String::from_utf8_lossy(&output.stdout);
+        ensure!(
+            !output.status.success() && outcomes.contains("node lost"),
+            "{output:?}"
+        );
+    }
     far.thaw()?;
-    ensure!(inbox.text().await? == "broadcast");
+    ensure!(inbox.texts(2).await? == ["broadcast", "assured"]);
     cluster.down()
 }
 
@@ -89,6 +106,19 @@ async fn missing_link_between_live_nodes_is_shown_and_loses_nothing() -> Result<
     cluster.wait_members(&[1, 2, 3], "t", 1).await?;
     cluster.cut_one_way("n1", "n3")?;
     let sent = publish(&near.connect().await?, 0..100).await?;
+    let subscribe = [
+        "sub",
+        "u",
+        "--count=0",
+        "--timeout=1ms",
+        "--server",
+        &near.client,
+    ];
+    let told = String::from_utf8(tidings(subscribe).output()?.stderr)?;
+    ensure!(
+        told.starts_with("subscribed, but perhaps not on ") && told.contains("n3"),
+        "{told}"
+    );
     wait_until("the log names the missing link", async || {
         let log = cluster.log("n1").unwrap_or_default();
         log.contains("no link to a live peer")

@@ -187,8 +187,14 @@ fn expand_short_forms(values: &mut Json) -> Result<(), String> {
     });
     for (table, entries) in values.as_object_mut().into_iter().flatten() {
         let entries: Vec<_> = match entries {
-            Json::Object(named) => named.iter_mut().map(|(name, entry)| (format!("{table}.{name}"), entry)).collect(),
-            Json::Array(listed) => listed.iter_mut().map(|entry| (table.clone(), entry)).collect(),
+            Json::Object(named) => named
+                .iter_mut()
+                .map(|(name, entry)| (format!("{table}.{name}"), entry))
+                .collect(),
+            Json::Array(listed) => listed
+                .iter_mut()
+                .map(|entry| (table.clone(), entry))
+                .collect(),
             _ => continue,
         };
         for (key, entry) in entries {

@@ -1,7 +1,7 @@
 mod presence;
 
 use std::collections::VecDeque;
-use std::fmt::{self, Debug};
+use std::fmt::Debug;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -276,6 +276,11 @@ impl Client {
         Ok(())
     }
 
+    /// Whether the server is a Tidings node, and not a NATS server.
+    pub(crate) fn has_barrier(&self) -> bool {
+        self.info.tidings_senders
+    }
+
     pub(crate) fn has_history(&self) -> bool {
         self.info.tidings_history
     }
@@ -354,16 +359,16 @@ impl Client {
     pub(crate) async fn barrier(&mut self, limit: Duration) -> anyhow::Result<BarrierReport> {
         let reply = self.open_inbox().await?;
         let sid = self.subscriptions;
+        // A role may forbid both the inbox and the request, and each refusal is an error of its own.
+        self.flush().await?;
         let wait = humantime::format_duration(limit).to_string();
-        let bytes = wait.len();
-        self.write(format!(
-            "PUB $TIDINGS.barrier {reply} {bytes}\r\n{wait}\r\n"
-        ))
-        .await?;
-        self.send().await?;
-        let answer = self.answer(&reply, limit).await?;
-        self.write(format!("UNSUB {sid}\r\n")).await?;
-        self.send().await?;
+        let request = Message::new("$TIDINGS.barrier".parse()?, wait);
+        let answer = self.request(request, &reply, limit).await;
+        self.unsubscribe(sid, None).await?;
+        let answer = answer?;
+        // At a node of release 0.6, a pattern such as `>` gets a copy of the answer.
+        self.flush().await?;
+        self.early.retain(|message| message.topic != reply);
         serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
     }
 
@@ -408,10 +413,10 @@ impl Client {
                 others.push_back(message);
             }
         });
-        let answer = answered.await.unwrap_or_else(|_| Err(silent()))?;
+        let answer = answered.await.unwrap_or_else(|_| Err(silent()));
         others.append(&mut self.early);
         self.early = others;
-        Ok(answer)
+        answer
     }
 
     /// Waits for the next message, and answers the node's PINGs in the
@@ -595,16 +600,19 @@ pub(crate) fn is_no_responders(message: &Message) -> bool {
     message.payload.is_empty() && message.headers.status() == Some("503")
 }
 
-impl fmt::Display for BarrierReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl BarrierReport {
+    /// Continues a word such as `subscribed` with the nodes that have not confirmed. If all have, it names
+    /// them only if `names_all` is set.
+    pub(crate) fn describe(&self, ready: &str, names_all: bool) -> String {
         let Self { nodes, lacking } = self;
         let lacking = lacking.iter();
         let lacking = lacking.map(|UnconfirmedNode { node, why }| format!("{node} ({why})"));
         let lacking: Vec<_> = lacking.collect();
         match (&nodes[..], &lacking[..]) {
-            ([], []) => f.write_str("subscribed everywhere"),
-            (nodes, []) => write!(f, "subscribed everywhere ({})", nodes.join(", ")),
-            (_, lacking) => write!(f, "subscribed, but perhaps not on {}", lacking.join(", ")),
+            (_, []) if !names_all => ready.to_owned(),
+            ([], []) => format!("{ready} everywhere"),
+            (nodes, []) => format!("{ready} everywhere ({})", nodes.join(", ")),
+            (_, lacking) => format!("{ready}, but perhaps not on {}", lacking.join(", ")),
         }
     }
 }
@@ -735,7 +743,7 @@ mod tests {
     fn barrier_result_names_nodes_without_the_subscription() {
         let told = |answer: &str| {
             let report: BarrierReport = serde_json::from_str(answer).unwrap();
-            report.to_string()
+            report.describe("subscribed", true)
         };
         assert_eq!(
             told(r#"{"everywhere": true, "nodes": ["n2", "n3"]}"#),

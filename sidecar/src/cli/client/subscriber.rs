@@ -33,9 +33,11 @@ pub(crate) struct Subscription {
     pub(crate) metadata: Metadata,
     /// Whether the headers of each message name its sender.
     pub(crate) senders: bool,
-    /// How long to wait until all nodes know the subscription, if at all.
-    pub(crate) barrier: Option<Duration>,
-    /// Tells the user that the subscription is active, unless the barrier has more to say.
+    /// How long to wait until all nodes know the subscription.
+    pub(crate) barrier_timeout: Duration,
+    /// Whether to fail if the node refuses the barrier, and to name the nodes that have confirmed it.
+    pub(crate) requires_barrier: bool,
+    /// Tells the user that the subscription is active.
     pub(crate) ready: &'static str,
     pub(crate) retry: RetryArgs,
 }
@@ -294,10 +296,17 @@ impl Subscription {
                 .await?;
         }
         client.flush().await?;
-        Ok(match self.barrier {
-            Some(limit) => client.barrier(limit).await?.to_string(),
-            None => self.ready.to_owned(),
-        })
+        let ready = self.ready;
+        if !self.requires_barrier && !client.has_barrier() {
+            return Ok(ready.to_owned());
+        }
+        match client.barrier(self.barrier_timeout).await {
+            Ok(report) => Ok(report.describe(ready, self.requires_barrier)),
+            Err(error) if self.requires_barrier || is_temporary(&error) => Err(error),
+            Err(error) => Ok(format!(
+                "{ready}, but perhaps not yet on other nodes, because the barrier failed: {error:#}"
+            )),
+        }
     }
 }
 
@@ -374,7 +383,8 @@ mod tests {
             queue: None,
             metadata: Metadata::default(),
             senders: false,
-            barrier: None,
+            barrier_timeout: Duration::ZERO,
+            requires_barrier: false,
             ready: "subscribed",
             retry: RetryArgs::default(),
         };

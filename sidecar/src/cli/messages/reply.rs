@@ -1,4 +1,5 @@
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
 use tidings::{Metadata, Pattern, QueueGroup};
@@ -62,7 +63,8 @@ async fn serve(args: ReplyArgs, stop: CancellationToken) -> anyhow::Result<()> {
         queue: args.queue,
         metadata: Metadata::default(),
         senders: false,
-        barrier: None,
+        barrier_timeout: Duration::from_secs(5),
+        requires_barrier: false,
         ready: "answering",
         retry: args.retry,
     };

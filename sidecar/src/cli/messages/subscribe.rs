@@ -26,7 +26,8 @@ use crate::cli::{output, signals};
 /// over all topics. Standard output contains nothing else. On a terminal, each line
 /// begins with its topic if there is a wildcard or more than one topic.
 ///
-/// Standard error reports when the subscription is active. The command waits for a
+/// Standard error says `subscribed` once all nodes know the subscription, so that
+/// every message published from then on arrives. The command waits for a
 /// node that does not answer. If it loses its connection, it subscribes again, there
 /// or at another node of the cluster, and catches up on topics with a history. For
 /// other topics it says that messages may be missing.
@@ -67,12 +68,11 @@ pub(crate) struct SubscribeArgs {
     /// Metadata to show with each membership; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_metadata)]
     meta: Vec<(String, Value)>,
-    /// Report `subscribed` only when all nodes have the subscription, so that every message
-    /// published from then on is printed; after the time-out, report the nodes that may not have it
+    /// Name the nodes that know the subscription, and fail if your role may not ask them
     #[arg(long)]
     barrier: bool,
-    /// How long to wait for all nodes, up to a minute
-    #[arg(long, value_name = "TIME", default_value = "5s", requires = "barrier")]
+    /// How long to wait for all nodes, up to a minute; after that, report those that may not know the subscription
+    #[arg(long, value_name = "TIME", default_value = "5s")]
     timeout: Time<0, 60_000>,
     #[command(flatten)]
     retry: RetryArgs,
@@ -105,7 +105,8 @@ pub(crate) async fn subscribe(args: SubscribeArgs) -> anyhow::Result<ExitCode> {
         queue: args.queue,
         metadata,
         senders: args.senders || args.run.is_some(),
-        barrier: args.barrier.then_some(args.timeout.get()),
+        barrier_timeout: args.timeout.get(),
+        requires_barrier: args.barrier,
         ready: "subscribed",
         retry: args.retry,
     };

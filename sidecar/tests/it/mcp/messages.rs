@@ -383,5 +383,8 @@ async fn failed_responder_fails_the_request() {
     };
     let asking = agent.tool("request", json!({ "topic": "sum", "payload": "" }));
     let failure = tokio::join!(asking, failing).0.unwrap_err();
-    assert!(failure.contains("has failed: overflow (code 400)"), "{failure}");
+    assert!(
+        failure.contains("has failed: overflow (code 400)"),
+        "{failure}"
+    );
 }

@@ -114,6 +114,10 @@ impl Client {
                     self.answer_in_full(reply.clone(), answer.into());
                     true
                 }
+                AnswerTarget::Asker(reply) => {
+                    let answer = Message::new(reply.clone(), answer);
+                    self.answer_directly(&answer) || self.answer(reply, answer.payload, too_long)
+                }
                 AnswerTarget::Gaps => self.report_gap(answer),
             };
         }

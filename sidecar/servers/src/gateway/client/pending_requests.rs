@@ -43,6 +43,8 @@ pub(crate) enum AnswerTarget {
     Subject(Topic),
     /// Like `Subject`, for an answer that may exceed the limit of a payload, because it has whole messages in JSON.
     Whole(Topic),
+    /// Only the client itself, if it subscribes to this reply subject. Otherwise like `Subject`.
+    Asker(Topic),
     /// The client's subscription to gap reports.
     Gaps,
 }
@@ -233,7 +235,8 @@ impl PendingRequests {
         if let Some(barriers) = &mut self.barriers
             && let Poll::Ready(Some((reply, answer))) = barriers.poll_next_unpin(cx)
         {
-            return Poll::Ready((AnswerTarget::Subject(reply), vec![answer]));
+            // Every new subscriber passes a barrier, which subscribers of `>` should not see.
+            return Poll::Ready((AnswerTarget::Asker(reply), vec![answer]));
         }
         for at in 0..self.pending.len() {
             if let Poll::Ready(Step { answers, then }) = self.pending[at].next.as_mut().poll(cx) {
@@ -438,7 +441,7 @@ mod tests {
         }
         for _ in 0..BARRIERS_MAX {
             let (target, answers) = requests.next().await;
-            assert_eq!(target, AnswerTarget::Subject(reply.clone()));
+            assert_eq!(target, AnswerTarget::Asker(reply.clone()));
             assert_eq!(answers, [r#"{"everywhere":true,"nodes":[]}"#]);
         }
     }

@@ -132,7 +132,10 @@ fn a_request_prints_what_is_answered_or_fails() {
     let failed = ask(&["sum.none", "what"]);
     assert_eq!((failed.status.code(), failed.stdout.len()), (Some(1), 0));
     let told = text(&failed.stderr);
-    assert!(told.contains("the responder on sum.none has failed: "), "{told}");
+    assert!(
+        told.contains("the responder on sum.none has failed: "),
+        "{told}"
+    );
     let failed = ask(&["--json", "sum.none", "what"]);
     assert_eq!(failed.status.code(), Some(1));
     let failed: Value = serde_json::from_slice(&failed.stdout).unwrap();
@@ -145,6 +148,45 @@ fn a_request_prints_what_is_answered_or_fails() {
         "error: only 1 of 2 answers within 200ms"
     );
     assert_eq!(one.end().0, Some(0));
+}
+
+#[test]
+fn barrier_neither_shows_in_the_output_nor_keeps_a_narrow_role_from_subscribing() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = path(&directory, "tidings.toml");
+    let guest = "[identities]\nname = 'guest'\nrole = 'guest'\nanonymous = true\n[roles.guest]";
+    for (role, pattern, ready) in [
+        (
+            "publish = '>'\nsubscribe = '>'\npayload_bytes_max = 10",
+            ">",
+            "subscribed",
+        ),
+        (
+            "publish = 't'\nsubscribe = 't'",
+            "t",
+            "subscribed, but perhaps not yet",
+        ),
+        (
+            "publish = 't'\nsubscribe = '>'",
+            "t",
+            "subscribed, but perhaps not yet",
+        ),
+        (
+            "work = '>'\nsubscriptions_max = 1",
+            "t",
+            "subscribed, but perhaps not yet",
+        ),
+    ] {
+        fs::write(&config, format!("{guest}\n{role}")).unwrap();
+        let node = Node::start(&["--config", &config]);
+        let subscribe = ["sub", "--server", &node.client, "--count=1", pattern];
+        let mut subscriber = Running::start(tidings(&subscribe));
+        let told = subscriber.says("");
+        assert_eq!(told.split(" on other nodes").next(), Some(ready), "{told}");
+        printed(&["sub", "--server", &node.client, "--count=0", "t"]);
+        node.publish(&["t", "first"]);
+        assert_eq!(lines(subscriber.stdout()), ["first"]);
+    }
 }
 
 #[test]
@@ -195,10 +237,11 @@ fn assured_publish_prints_outcomes_and_fails_unless_all_members_took_the_message
     assert_eq!(rows[0], ["NODE", "AGENT", "MEMBER", "OUTCOME"]);
     assert_eq!((rows.len(), rows[1][1], rows[1][3]), (2, "reader", "taken"));
     assert!(told.status.success());
-    // A topic without members has no member that missed the message.
     let unheard = publish(&["other", "nobody"]);
-    assert!(unheard.status.success());
-    assert!(text(&unheard.stderr).starts_with("warning: other has no members"));
+    assert_eq!(unheard.status.code(), Some(1));
+    assert!(text(&unheard.stderr).contains("the topic has 0"));
+    let allowed = publish(&["--min-members", "0", "other", "nobody"]);
+    assert!(allowed.status.success());
 
     let wrong = output(&["pub", "--assured", "--timeout", "1h", "t.a", "x"]);
     assert_eq!(wrong.status.code(), Some(2));
