@@ -111,12 +111,10 @@ async fn arguments_cannot_replace_the_path_the_action_or_the_scope_of_a_client()
     let node = Interfaces::start().await;
     let (_, page) = node.http("GET", "/v1/jobs").await;
     let [first, second] = [0, 1].map(|place| page["jobs"][place]["id"].as_str().unwrap());
-    let cancel = format!("/v1/jobs/{first}/cancel?id={second}&action=delete");
-    assert_eq!(node.http("POST", &cancel).await.0, 200);
-    assert_eq!(
-        node.http("GET", &format!("/v1/jobs/{first}")).await.1["state"],
-        "cancelled"
-    );
+    for query in [&format!("id={second}"), "action=delete"] {
+        let path = format!("/v1/jobs/{first}/cancel?{query}");
+        assert_eq!(node.http("POST", &path).await.0, 400, "{query}");
+    }
     for query in ["action=delete", "dryrun=true", "dry_run=1", "topic=other"] {
         let path = format!("/v1/jobs/cancel?topic=*&{query}");
         assert_eq!(node.http("POST", &path).await.0, 400, "{query}");
@@ -172,7 +170,10 @@ async fn answers_match_the_openapi_document() {
         if schema_of(200).is_null() {
             continue;
         }
-        let path = template.replace("{topic}", "a").replace("{id}", id) + "?subs=detail";
+        let mut path = template.replace("{topic}", "a").replace("{id}", id);
+        if path.ends_with('z') && !methods["get"]["parameters"].is_null() {
+            path += "?subs=detail";
+        }
         let (status, answer) = node.http("GET", &path).await;
         let schema = json!({ "allOf": [schema_of(status)], "components": document["components"] });
         let validator = jsonschema::draft202012::new(&schema).unwrap();

@@ -1,7 +1,10 @@
 //! The description of an HTTP route. The router and the OpenAPI document are both made from it.
 
+use std::collections::BTreeSet;
+
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
+use serde_json::{Map, Value};
 
 pub(crate) type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
 
@@ -20,6 +23,10 @@ pub(crate) struct Route {
     pub(crate) queries: Vec<MakeSchema>,
     /// A field of the queries that is not a parameter.
     pub(crate) hidden: Option<&'static str>,
+    /// Structs with query parameters that the route accepts, but that the document leaves out.
+    pub(crate) unlisted: Vec<MakeSchema>,
+    /// Whether the route ignores unknown query parameters, instead of refusing them.
+    pub(crate) is_lenient: bool,
     /// Further parameters: in the path if that names them, and otherwise in headers.
     pub(crate) parameters: Vec<Field>,
     /// The body, named by its media type.
@@ -110,6 +117,29 @@ impl Route {
     pub(crate) fn query<Q: JsonSchema>(mut self) -> Self {
         self.queries.push(Q::json_schema);
         self
+    }
+
+    pub(crate) fn unlisted_query<Q: JsonSchema>(mut self) -> Self {
+        self.unlisted.push(Q::json_schema);
+        self
+    }
+
+    /// For routes that NATS defines, whose tools send parameters that mean nothing here.
+    pub(crate) fn lenient(mut self) -> Self {
+        self.is_lenient = true;
+        self
+    }
+
+    /// Returns the names of all query parameters that the route accepts.
+    pub(crate) fn query_names(&self) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for query in self.queries.iter().chain(&self.unlisted) {
+            let schema = query(&mut SchemaGenerator::default());
+            let fields = schema.get("properties").and_then(Value::as_object);
+            names.extend(fields.into_iter().flat_map(Map::keys).cloned());
+        }
+        names.retain(|name| self.hidden != Some(name) && !self.has_in_path(name));
+        names
     }
 
     pub(crate) fn parameter<T: JsonSchema>(

@@ -101,6 +101,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "health",
         "Check the node's health, as NATS tools do",
     )
+    .lenient()
     .answers(
         200,
         "The node serves clients, even if it is still looking for peers.",

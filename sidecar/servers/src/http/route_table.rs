@@ -1,19 +1,22 @@
 //! Collects the routes with their descriptions, so that the OpenAPI document shows what is served.
+//! A route refuses the query parameters that its description does not name.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{Query, Request};
 use axum::handler::Handler;
-use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
-use axum::response::Response;
-use axum::routing::{MethodRouter, get, on};
+use axum::http::{Method, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, any, get, on};
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, ready};
 use serde_json::{Map, Value};
 
+use super::error::Error;
 use super::openapi;
 use super::state::HttpState;
 use crate::common::route::Route;
@@ -29,7 +32,17 @@ impl RouteTable {
         let method = route.method.parse::<Method>().ok();
         let filter = method.and_then(|method| method.try_into().ok());
         let filter = filter.expect("routes have standard methods");
-        self.serve(route.path, on(filter, BoxedHandler::new(handler)));
+        self.serve(route.path, on(filter, BoxedHandler::new(&route, handler)));
+        self.describe(route);
+    }
+
+    /// Like [`add`](Self::add), but the handler also gets the requests with other methods.
+    pub(super) fn add_for_any_method<T>(
+        &mut self,
+        route: Route,
+        handler: impl Handler<T, HttpState>,
+    ) {
+        self.serve(route.path, any(BoxedHandler::new(&route, handler)));
         self.describe(route);
     }
 
@@ -52,8 +65,7 @@ impl RouteTable {
         )
         .answers(200, "The OpenAPI description of the node's HTTP routes.")
         .json::<Map<String, Value>>();
-        let path = route.path;
-        self.describe(route);
+        self.describe(route.clone());
         let make = move || Bytes::from(openapi::text(&self.described));
         let document = Arc::new(LazyLock::new(make));
         let send = async move || {
@@ -62,7 +74,8 @@ impl RouteTable {
                 Bytes::clone(&document),
             )
         };
-        self.router.route(path, get(send))
+        self.router
+            .route(route.path, get(BoxedHandler::new(&route, send)))
     }
 }
 
@@ -72,11 +85,32 @@ impl RouteTable {
 struct BoxedHandler(Arc<dyn Fn(Request, HttpState) -> BoxFuture<'static, Response> + Send + Sync>);
 
 impl BoxedHandler {
-    fn new<T>(handler: impl Handler<T, HttpState>) -> Self {
+    fn new<T>(route: &Route, handler: impl Handler<T, HttpState>) -> Self {
+        let known = (!route.is_lenient).then(|| route.query_names());
         Self(Arc::new(move |request, state| {
+            if let Some(known) = &known
+                && let Err(refusal) = refuse_unknown(request.uri(), known)
+            {
+                return ready(refusal.into_response()).boxed();
+            }
             handler.clone().call(request, state).boxed()
         }))
     }
+}
+
+fn refuse_unknown(uri: &Uri, known: &BTreeSet<String>) -> Result<(), Error> {
+    let Query(given) = Query::<Vec<(String, String)>>::try_from_uri(uri)
+        .map_err(|error| Error::bad_request(error.body_text()))?;
+    let Some((name, _)) = given.iter().find(|(name, _)| !known.contains(name)) else {
+        return Ok(());
+    };
+    let advice = match Vec::from_iter(known.iter().map(String::as_str)).join(", ") {
+        names if names.is_empty() => "this route has none".to_owned(),
+        names => format!("use {names}"),
+    };
+    Err(Error::bad_request(format!(
+        "`{name:.80}` is not a parameter; {advice}"
+    )))
 }
 
 impl Handler<(), HttpState> for BoxedHandler {

@@ -94,3 +94,25 @@ async fn openapi_document_has_every_route_and_no_other() {
     }
     assert_eq!(served, described);
 }
+
+#[tokio::test]
+async fn only_the_page_and_the_routes_of_nats_ignore_unknown_parameters() {
+    let (_node, base) = start().await;
+    let client = reqwest::Client::new();
+    let response = client.get(format!("{base}/v1/openapi.json")).send().await;
+    let document: Value = response.unwrap().json().await.unwrap();
+    let mut lenient = Vec::new();
+    for (path, operations) in document["paths"].as_object().unwrap() {
+        for method in operations.as_object().unwrap().keys() {
+            let url = format!("{base}{}?before=1", path.replace(['{', '}'], ""));
+            let request = client.request(method.to_uppercase().parse().unwrap(), url);
+            let response = request.send().await.unwrap();
+            let is_refused = response.status() == StatusCode::BAD_REQUEST
+                && response.text().await.unwrap().contains("`before`");
+            lenient.extend((!is_refused).then_some(path.as_str()));
+        }
+    }
+    lenient.sort_unstable();
+    let expected = "/ /connz /healthz /nats /page/{file} /routez /subscriptionsz /subsz /varz";
+    assert_eq!(lenient.join(" "), expected);
+}

@@ -51,7 +51,7 @@ type ReadPayload = fn(&[u8]) -> Result<Arguments, OperationError>;
 pub(crate) struct Definition {
     pub(super) subject: Option<(&'static str, ReadPayload)>,
     pub(crate) route: Option<Route>,
-    /// Whether the route refuses a body and unknown parameters, instead of ignoring them.
+    /// Whether the route refuses a body, instead of ignoring it.
     pub(crate) is_strict: bool,
     pub(crate) answer: MakeSchema,
     request: MakeSchema,
@@ -104,7 +104,7 @@ impl Definition {
         self
     }
 
-    /// For operations that destroy something, where a misspelt `dry_run` must not go unnoticed.
+    /// For operations that destroy something, where a `dry_run` in the body must not go unnoticed.
     pub(super) fn strict(mut self) -> Self {
         self.is_strict = true;
         self

@@ -101,6 +101,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "getConnz",
         "List the connections of NATS clients",
     )
+    .lenient()
     .query::<ConnzQuery>()
     .answers(200, "The connections.")
     .json::<Connz>();

@@ -46,6 +46,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "getRoutez",
         "List the links to other nodes for NATS tools",
     )
+    .lenient()
     .answers(200, "The links that are up.")
     .json::<Routez>();
     table.add(route, routez);

@@ -75,6 +75,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "getSubsz",
         "List the subscriptions of NATS clients",
     )
+    .lenient()
     .query::<SubszQuery>()
     .answers(
         200,

@@ -53,6 +53,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "getVarz",
         "Get settings and statistics for NATS tools",
     )
+    .lenient()
     .answers(200, "The settings and statistics.")
     .json::<Varz>();
     table.add(route, varz);

@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -30,8 +29,6 @@ use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
 use crate::operations::jobs::RequestWait;
-
-type Parameters = BTreeMap<String, String>;
 
 /// Whether the jobs of a route must have a time or a serial key.
 #[derive(Debug, Clone, Copy)]
@@ -155,6 +152,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     );
     table.add(serial, submit.layer(Extension(Start::Serial)));
     table.add(timed, submit.layer(Extension(Start::Timed)));
+    let route = route.unlisted_query::<JobTimes>();
     table.add(route, submit.layer(Extension(Start::Any)));
 }
 
@@ -164,11 +162,7 @@ async fn submit(
     (Extension(connection), Extension(start)): (Extension<Arc<Connection>>, Extension<Start>),
     caller: Caller,
     Path(topic): Path<Topic>,
-    (Query(query), Query(times), Query(parameters)): (
-        Query<SubmitQuery>,
-        Query<JobTimes>,
-        Query<Parameters>,
-    ),
+    (Query(query), Query(times)): (Query<SubmitQuery>, Query<JobTimes>),
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Error> {
@@ -187,7 +181,6 @@ async fn submit(
     }
     let is_timed = matches!(start, Start::Timed) || times.is_timed() || JobTimes::are_in(&headers);
     if is_timed {
-        refuse_unknown(&parameters)?;
         let times = times.or(JobTimes::read(&headers).map_err(Error::bad_request)?);
         times
             .apply(&mut options, state.node.unix_time())
@@ -234,20 +227,6 @@ async fn submit(
         job: job.map(Into::into),
     };
     Ok((status, [(LOCATION, location)], Json(answer)).into_response())
-}
-
-/// A misspelt parameter would let a job run at the wrong time.
-fn refuse_unknown(parameters: &Parameters) -> Result<(), Error> {
-    const KNOWN: &str = "after, at, name, every, cron, zone, scope, wait, key, serial, parent, copies, attempts, backoff, ttl, deadline";
-    match parameters
-        .keys()
-        .find(|name| KNOWN.split(", ").all(|known| known != *name))
-    {
-        Some(name) => Err(Error::bad_request(format!(
-            "`{name:.80}` is not a parameter; use {KNOWN}"
-        ))),
-        None => Ok(()),
-    }
 }
 
 impl SubmitQuery {

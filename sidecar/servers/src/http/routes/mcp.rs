@@ -7,7 +7,6 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
-use axum::routing::any;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::unfold;
@@ -23,7 +22,6 @@ use crate::common::caller::Caller;
 use crate::common::route::Route;
 use crate::http::error::Error;
 use crate::http::extract::{JsonBody, without_byte_order_mark};
-use crate::http::host_policy::MCP_PATH;
 use crate::http::route_table::RouteTable;
 use crate::http::server::{Connection, LongLivedResponse};
 use crate::http::state::HttpState;
@@ -90,9 +88,8 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "4XX",
         "The request breaks a rule of MCP or of its transport.",
     );
-    table.describe(route);
     // The protocol says how to refuse the other methods.
-    table.serve(MCP_PATH, any(serve));
+    table.add_for_any_method(route, serve);
 }
 
 /// Answers a request of MCP. The answer may take as long as

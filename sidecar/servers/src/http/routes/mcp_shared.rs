@@ -66,14 +66,15 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .answers(200, "The server's messages that belong to no request.")
     .text("text/event-stream");
-    table.add(following, get);
+    // A host uses one URL for all its requests.
+    table.add(following.unlisted_query::<SharedServerQuery>(), get);
     let ending = route(
         "DELETE /mcp/{name}",
         "leaveSharedMcpServer",
         "End a session with a shared MCP server",
     )
     .answers(204, "The session has ended.");
-    table.add(ending, delete);
+    table.add(ending.unlisted_query::<SharedServerQuery>(), delete);
 }
 
 async fn post(

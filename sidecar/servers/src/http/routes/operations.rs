@@ -46,7 +46,6 @@ async fn serve(
     body: Body,
 ) -> Result<Response, Error> {
     if definition.is_strict {
-        invocation.refuse_unknown(&definition.parameters)?;
         let problem = "this request takes no body; put its parameters into the URL";
         to_bytes(body, 0)
             .await
@@ -89,14 +88,10 @@ impl FromRequestParts<HttpState> for Invocation {
 }
 
 impl Invocation {
-    /// Converts the parameters that have one of these schemas, and ignores the others.
+    /// Converts the parameters by these schemas. The route table has refused unknown ones.
     pub(super) fn arguments(&self, schemas: &Map<String, Value>) -> Result<Arguments, Error> {
-        let in_query = self
-            .query
-            .iter()
-            .filter(|(name, _)| self.takes_in_query(name, schemas));
         let mut arguments = Arguments::new();
-        for (name, text) in self.path.iter().chain(in_query) {
+        for (name, text) in self.path.iter().chain(&self.query) {
             if arguments
                 .insert(name.clone(), typed(text, &schemas[name]))
                 .is_some()
@@ -107,26 +102,6 @@ impl Invocation {
             }
         }
         Ok(arguments)
-    }
-
-    fn refuse_unknown(&self, schemas: &Map<String, Value>) -> Result<(), Error> {
-        let is_known = |name: &str| self.takes_in_query(name, schemas);
-        let Some((name, _)) = self.query.iter().find(|(name, _)| !is_known(name)) else {
-            return Ok(());
-        };
-        let known: Vec<_> = schemas
-            .keys()
-            .map(String::as_str)
-            .filter(|name| is_known(name))
-            .collect();
-        Err(Error::bad_request(format!(
-            "`{name:.80}` is not a parameter; use {}",
-            known.join(", ")
-        )))
-    }
-
-    fn takes_in_query(&self, name: &str, schemas: &Map<String, Value>) -> bool {
-        schemas.contains_key(name) && self.path.iter().all(|(in_path, _)| in_path != name)
     }
 }
 

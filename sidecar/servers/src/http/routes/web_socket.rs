@@ -21,6 +21,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "connectWebSocket",
         "Connect a NATS client by WebSocket",
     )
+    .lenient()
     .describe(
         "Upgrades the connection to WebSocket version 13. The client then speaks the NATS \
          client protocol, and sends its credentials in `CONNECT`.",

@@ -133,16 +133,15 @@ impl Arguments {
     }
 
     fn http(&mut self, route: &str) -> (String, String) {
-        let query = self.one_of(&[
-            "",
-            "",
-            "",
-            "?serial=a",
-            "?after=1h",
-            "?topic=wild.>",
-            "?timeout=10m",
-            "?assured=10m",
-        ]);
+        // A route refuses the parameters that it does not know.
+        let queries: &[&str] = match route {
+            "POST /v1/topics/{topic}" => &["", "?assured=10m"],
+            _ if route.contains("{topic}/jobs") => &["", "?serial=a", "?after=1h"],
+            _ if route.ends_with("/explain") => &["", "?timeout=10m"],
+            _ if route.contains('{') => &[""],
+            _ => &["", "", "?topic=wild.>"],
+        };
+        let query = self.one_of(queries);
         (self.fill(route) + &query, self.body())
     }
 
