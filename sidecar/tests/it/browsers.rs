@@ -57,7 +57,8 @@ async fn pages_of_named_origins_may_read_and_nothing_else() {
         let answer = answer.unwrap();
         assert_eq!(answer.status(), status);
         let allowed = answer.headers().get("access-control-allow-origin");
-        assert_eq!(allowed.is_some_and(|own| own == origin), status != 403);
+        let is_named = origin == "https://app.example";
+        assert_eq!(allowed.is_some_and(|own| own == origin), is_named);
     }
 }
 

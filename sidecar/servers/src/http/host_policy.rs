@@ -7,7 +7,7 @@ use tidings::access::Operation;
 use tracing::warn;
 
 use super::config::HttpConfig;
-use super::error::Error;
+use super::error::{Error, TOKEN_REFUSED};
 use crate::auth::Identities;
 use crate::common::web_origin::{WebOrigin, has_host, host_form, is_from};
 
@@ -45,21 +45,29 @@ impl HostPolicy {
     pub(super) fn reader<B>(&self, request: &Request<B>) -> Option<HeaderValue> {
         let origin = request.headers().get(ORIGIN)?;
         let is_reader = is_from(request.headers(), &self.readers, &self.identities);
-        let is_allowed = request.method().is_safe() || self.has_signed_token(request.headers());
-        (is_reader && is_allowed).then(|| origin.clone())
+        is_reader.then(|| origin.clone())
+    }
+
+    /// Whether a page that may read has sent the request, and has a signed token for any change.
+    fn is_allowed_page<B>(&self, request: &Request<B>) -> bool {
+        // Unlike a password, a browser never adds such a token by itself. The route verifies it.
+        let is_signed = |token| self.identities.is_signed(token);
+        self.reader(request).is_some()
+            && (request.method().is_safe() || bearer(request.headers()).is_some_and(is_signed))
+    }
+
+    /// Refuses a page's request with status 403, or with 401 if only its token is the cause.
+    fn refuse_page<B>(&self, request: &Request<B>, problem: &str) -> Error {
+        let has_token = bearer(request.headers()).is_some();
+        if has_token && self.admits_users() && self.reader(request).is_some() {
+            let problem = "a web page needs a JWT that a key of this node has signed";
+            return Error::new(StatusCode::UNAUTHORIZED, problem).with_code(TOKEN_REFUSED);
+        }
+        Error::new(StatusCode::FORBIDDEN, problem)
     }
 
     pub(super) fn admits_users(&self) -> bool {
         self.identities.has_token_keys()
-    }
-
-    /// Unlike a password, a browser never adds such a token by itself. The route verifies it.
-    fn has_signed_token(&self, headers: &HeaderMap) -> bool {
-        let header = headers.get(AUTHORIZATION);
-        let parts = header.and_then(|header| header.to_str().ok()?.split_once(' '));
-        parts.is_some_and(|(scheme, token)| {
-            scheme.eq_ignore_ascii_case("bearer") && self.identities.is_signed(token.trim())
-        })
     }
 
     /// Checks whether a request may be answered.
@@ -67,11 +75,10 @@ impl HostPolicy {
         let mut sites = request.headers().get_all("sec-fetch-site").iter();
         // The gateway decides which pages its clients may connect from.
         let is_client = request.uri().path() == CLIENTS_PATH;
-        let is_welcome =
-            is_client || is_link_to_the_page(request) || self.reader(request).is_some();
+        let is_welcome = is_client || is_link_to_the_page(request) || self.is_allowed_page(request);
         if !is_welcome && sites.any(|site| site == "cross-site") {
             let problem = "pages of other sites may not send requests to this node; `gateway.origins` lets them read";
-            return Err(Error::new(StatusCode::FORBIDDEN, problem));
+            return Err(self.refuse_page(request, problem));
         }
         let below_mcp = request.uri().path().strip_prefix(MCP_PATH);
         let is_mcp = below_mcp.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -83,9 +90,9 @@ impl HostPolicy {
                 let problem = "the dashboard may change jobs only if `http_hosts` lists its host name, or the node requires credentials";
                 return Err(Error::new(StatusCode::FORBIDDEN, problem));
             }
-        } else if is_change && self.reader(request).is_none() {
+        } else if is_change && !self.is_allowed_page(request) {
             let problem = "web pages may not change anything on this node";
-            return Err(Error::new(StatusCode::FORBIDDEN, problem));
+            return Err(self.refuse_page(request, problem));
         }
         let unknown = self.unknown_host(request);
         let is_checked = || self.is_loopback || !self.is_safe_on_a_network(request);
@@ -110,7 +117,7 @@ impl HostPolicy {
         let operation = Operation::of_route(request.method().as_str(), request.uri().path());
         self.identities.requires_credentials()
             || operation.is_some_and(|operation| operation.is_public)
-            || self.reader(request).is_some()
+            || self.is_allowed_page(request)
             || hosts(request.uri(), request.headers()).all(is_private)
             || !self.is_strict && !may_be_a_browser(request.headers())
     }
@@ -140,6 +147,13 @@ pub(super) const PAGE_PATH: &str = "/";
 
 /// The header that the node's own page adds to its changes.
 pub(super) const PAGE_HEADER: &str = "tidings-page";
+
+/// Returns the bearer token of a request, which may be empty.
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = header.split_once(' ').unwrap_or((header, ""));
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
 
 /// Whether a user follows a link to the node's page. The linking site cannot read the answer.
 fn is_link_to_the_page<B>(request: &Request<B>) -> bool {

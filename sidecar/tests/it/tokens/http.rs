@@ -69,7 +69,9 @@ async fn page_may_post_only_from_an_allowed_origin_with_a_signed_token() {
     for (origin, token, status) in [
         (ORIGIN, &*token, 200),
         (ORIGIN, "ey.ey.ey", 401),
-        (ORIGIN, "backend", 403),
+        (ORIGIN, "undefined", 401),
+        (ORIGIN, "", 401),
+        (ORIGIN, "backend", 401),
         ("https://other.example", &token, 403),
     ] {
         let request = server.http("POST /v1/topics/ask.alice").bearer_auth(token);
