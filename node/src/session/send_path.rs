@@ -30,7 +30,11 @@ use crate::features::assured::receiver::RECORDS_MAX;
 use crate::features::changes::is_change;
 use crate::features::history::recording::Recording;
 #[cfg(feature = "jobs")]
-use crate::features::jobs::{error::JobError, options::SubmitOptions, submitting::Submitted};
+use crate::features::jobs::{
+    error::JobError,
+    options::{PARENT_HEADER, SubmitOptions},
+    submitting::Submitted,
+};
 use crate::features::kept::file::PendingWrite;
 use crate::features::kept::pending_receipt::PendingReceipt;
 use crate::features::kept::request::Keep;
@@ -172,6 +176,9 @@ impl SessionState {
             if options.due.is_some() || options.schedule.is_some() {
                 grant.store(&message.topic)?;
             }
+        }
+        if let Some(parent) = options.parent.filter(|_| options.schedule.is_none()) {
+            message.headers.set(PARENT_HEADER, &parent.to_string());
         }
         let jobs = &self.node.features.jobs;
         let room = jobs.make_room(self.account(), &message, options, self.node.clock.unix())?;

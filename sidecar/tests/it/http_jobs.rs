@@ -427,3 +427,23 @@ async fn worker_is_told_whether_a_job_may_have_begun_before() {
         script.report(&job, report, "").await;
     }
 }
+
+#[tokio::test]
+async fn worker_gets_the_parent_that_the_query_names() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    let parent = script.submit("/v1/topics/whole/jobs", "").await;
+    let parent = parent.trim_start_matches("/v1/jobs/");
+    script
+        .submit(&format!("/v1/topics/part/jobs?parent={parent}"), "")
+        .await;
+    let job = script
+        .work("/v1/topics/part/workers")
+        .await
+        .expect("job")
+        .await;
+    assert_eq!(
+        job["headers"],
+        json!([{ "name": "Tidings-Parent", "value": parent }])
+    );
+}

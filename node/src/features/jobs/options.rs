@@ -7,6 +7,9 @@ use super::config::DAY_MS;
 use super::id::JobId;
 use super::schedule::Schedule;
 
+/// The header in which a worker finds the [parent](SubmitOptions::parent) of its job.
+pub(crate) const PARENT_HEADER: &str = "Tidings-Parent";
+
 /// How a job is stored and retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -67,8 +70,8 @@ pub struct SubmitOptions {
     /// another was submitted runs first. A job keeps its place through its delay and its retries. The key
     /// has 1 to 1,024 bytes. Default none.
     pub serial: Option<String>,
-    /// The job whose worker submits this one. It only lets people [find](crate::jobs::JobSearch::parent) a job's
-    /// children. A schedule ignores it. Default none.
+    /// The job whose worker submits this one. It lets people [find](crate::jobs::JobSearch::parent) a job's
+    /// children, and the worker gets it in the header `Tidings-Parent`. A schedule ignores it. Default none.
     pub parent: Option<JobId>,
 }
 
