@@ -128,7 +128,11 @@ async fn a_schema_that_cannot_be_used_is_refused_and_changes_nothing() {
         (json!({ "$ref": "https://example.com/s" }), "refers to"),
         (json!({ "$ref": "#" }), "refers to"),
         (json!({ "$schema": "https://example.com/draft" }), "draft"),
-        (json!({ "pattern": "(?=a)b" }), "pattern"),
+        (json!({ "pattern": "^(?!\\.)a" }), "look-ahead"),
+        (
+            json!({ "patternProperties": { "(?<=a)b": {} } }),
+            "look-behind",
+        ),
         (json!({ "pattern": "(\\w{100}){100}" }), "pattern"),
         (json!({ "enum": vec![0; 3_000] }), "parts"),
     ] {
@@ -137,6 +141,34 @@ async fn a_schema_that_cannot_be_used_is_refused_and_changes_nothing() {
         assert!(refused.to_string().contains(problem), "{refused}");
     }
     publish(&session, "a", "no JSON").unwrap();
+}
+
+#[tokio::test]
+async fn format_and_nullable_are_applied() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let (session, _inbox) = open_session(&node);
+    let properties = json!({
+        "day": { "type": "string", "format": "date", "nullable": true },
+        "kind": { "type": "string", "enum": ["a"], "nullable": true },
+        "page": { "allOf": [{ "$ref": "#/$defs/page" }], "nullable": true },
+        "size": { "type": "integer", "format": "int64", "nullable": false },
+    });
+    let schema = json!({ "properties": properties, "$defs": pages()["$defs"] });
+    describe(&node, "a", carrying(&schema)).unwrap();
+    for (payload, fits) in [
+        (
+            json!({ "day": "2030-01-31", "kind": "a", "page": 1, "size": 1 }),
+            true,
+        ),
+        (json!({ "day": null, "kind": null, "page": null }), true),
+        (json!({ "day": "tomorrow" }), false),
+        (json!({ "kind": "b" }), false),
+        (json!({ "page": 0 }), false),
+        (json!({ "size": null }), false),
+    ] {
+        let published = publish(&session, "a", &payload.to_string());
+        assert_eq!(published.is_ok(), fits, "{payload}: {published:?}");
+    }
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@
 //! large for their schema, or too deep for a recursive one.
 
 use jsonschema::error::ValidationErrorKind;
-use jsonschema::{PatternOptions, Validator};
-use serde_json::Value;
+use jsonschema::{PatternOptions, ValidationError, Validator};
+use serde_json::{Map, Value, json};
 use tidings_membership::Schema;
 
 use super::recursion;
@@ -31,17 +31,79 @@ pub(crate) fn compile(schema: &Schema) -> Result<Checker, String> {
         .dfa_size_limit(PATTERN_BYTES_MAX);
     let options = jsonschema::options()
         .offline()
-        .should_validate_formats(false);
-    let validator = options.with_pattern_options(patterns).build(&value);
-    let validator = validator.map_err(|error| {
-        let problem = shorten(error.masked().to_string());
-        format!("at {:?}, {problem}", error.instance_path().as_str())
-    })?;
+        .should_validate_formats(true)
+        .with_pattern_options(patterns);
+    let mut standard = value.clone();
+    replace_nullable(&mut standard);
+    // The schema as it was written gives the right place for an error. It also serves if a
+    // reference points into a part that has moved.
+    let (validator, value) = match options.build(&standard) {
+        Ok(validator) => (validator, standard),
+        Err(_) => (
+            options.build(&value).map_err(|error| explain(&error))?,
+            value,
+        ),
+    };
     Ok(Checker {
         validator,
         cost,
         recursive: cost.is_recursive().then_some(value),
     })
+}
+
+/// Rewrites each `nullable: true` of OpenAPI 3.0 in the terms of JSON Schema.
+fn replace_nullable(schema: &mut Value) {
+    let keywords = match schema {
+        Value::Object(keywords) => keywords,
+        Value::Array(schemas) => return schemas.iter_mut().for_each(replace_nullable),
+        _ => return,
+    };
+    for (keyword, content) in &mut *keywords {
+        let is_data = keyword == "const" || keyword == "enum" && content.is_array();
+        if !is_data {
+            replace_nullable(content);
+        }
+    }
+    if keywords.get("nullable") != Some(&Value::Bool(true)) {
+        return;
+    }
+    if let Some(name @ Value::String(_)) = keywords.get_mut("type") {
+        *name = json!([name]);
+    }
+    for (keyword, null) in [("type", json!("null")), ("enum", Value::Null)] {
+        if let Some(Value::Array(allowed)) = keywords.get_mut(keyword)
+            && !allowed.contains(&null)
+        {
+            allowed.push(null);
+        }
+    }
+    let others: Map<_, _> = ["$ref", "allOf", "anyOf", "oneOf", "const"]
+        .into_iter()
+        .filter_map(|keyword| keywords.remove_entry(keyword))
+        .collect();
+    if !others.is_empty() {
+        keywords.insert("anyOf".into(), json!([{ "type": "null" }, others]));
+    }
+}
+
+/// Says why a schema does not compile.
+fn explain(error: &ValidationError<'_>) -> String {
+    let is_pattern =
+        matches!(error.kind(), ValidationErrorKind::Format { format } if format == "regex");
+    let Some(pattern) = error.instance().as_str().filter(|_| is_pattern) else {
+        let problem = shorten(error.masked().to_string());
+        return format!("at {:?}, {problem}", error.instance_path().as_str());
+    };
+    let mut features = UNSUPPORTED_IN_PATTERNS.iter();
+    let Some((feature, _)) =
+        features.find(|(_, marks)| marks.iter().any(|mark| pattern.contains(mark)))
+    else {
+        return format!("the pattern `{pattern:.100}` is invalid or too large");
+    };
+    format!(
+        "the pattern `{pattern:.100}` has a {feature}, which is not supported because its check could take too long; \
+         remove the pattern, or replace it with `format`, or with `not` and a second pattern"
+    )
 }
 
 pub(super) fn check(checker: &Checker, payload: &[u8]) -> Result<(), BroadcastError> {
@@ -97,6 +159,12 @@ fn shorten(mut text: String) -> String {
     text
 }
 
+/// The features of regular expressions that need backtracking, and how they begin.
+const UNSUPPORTED_IN_PATTERNS: [(&str, [&str; 2]); 3] = [
+    ("look-ahead", ["(?=", "(?!"]),
+    ("look-behind", ["(?<=", "(?<!"]),
+    ("backreference", [r"\1", r"\k<"]),
+];
 /// The memory limit of one regular expression.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 /// The longest error message about a payload or schema.

@@ -89,7 +89,7 @@ impl Walk<'_> {
                 items(value).try_for_each(|item| self.visit(content, item))
             }
             "pattern" => self.spend(PATTERN_PARTS * value.as_str().map_or(0, str::len)),
-            "minLength" | "maxLength" => self.spend(value.as_str().map_or(0, str::len)),
+            "format" | "minLength" | "maxLength" => self.spend(value.as_str().map_or(0, str::len)),
             "uniqueItems" => self.spend(size(value)),
             "const" | "enum" | "required" | "dependentRequired" => self.spend(size(content)),
             _ => self.spend(1),
