@@ -14,9 +14,13 @@ use crate::log::with_cause;
 use crate::reloads::{Reloads, Source};
 use crate::tls::file_watch::FileWatch;
 
-pub(crate) async fn watch(node: &Node, gateway: &Gateway, reloads: Reloads) {
-    let TlsConfig { cert, key, ca, .. } = gateway.config().tls.clone();
-    let mut files = FileWatch::start([cert, key, ca].into_iter().flatten()).await;
+/// Begins to watch the files, which the gateway must not have loaded yet.
+pub(crate) async fn files(config: &TlsConfig) -> FileWatch {
+    let TlsConfig { cert, key, ca, .. } = config.clone();
+    FileWatch::start([cert, key, ca].into_iter().flatten()).await
+}
+
+pub(crate) fn watch(node: &Node, gateway: &Gateway, mut files: FileWatch, reloads: Reloads) {
     let reloading = gateway.clone();
     node.spawn(async move {
         loop {

@@ -97,18 +97,23 @@ impl Sidecar {
         if let (Some(dir), Some(identity)) = (&config.tls_dir, &identity) {
             node_config.has_had_peers |= join::Issuer::records_peers(dir, identity);
         }
+        let watched = match &config.tls_dir {
+            Some(dir) => Some((dir.clone(), reload::watch(dir, identity.as_ref()).await)),
+            None => None,
+        };
         let node = Node::start_guarded_with(node_config, options, identity).await?;
         let unfinished = node.token().clone().drop_guard();
         let joins = joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;
         unfinished.disarm();
-        if let Some(dir) = config.tls_dir.clone() {
+        if let Some((dir, files)) = watched {
             let node = &sidecar.node;
             let status = &sidecar.status.certificate;
             join::start(node, &dir, joins, status);
             status.read_authority(&dir).await;
             node.spawn(reload::reload_on_change(
                 dir,
+                files,
                 node.clone(),
                 status.clone(),
                 sidecar.status.reloads.clone(),
@@ -255,6 +260,7 @@ impl BoundListeners {
             ..config.gateway.clone()
         };
         let revoker = Revoker::new(&node, identities.logins());
+        let client_files = client_certificate::files(&config.gateway.tls).await;
         let gateway = is_open.then(|| {
             Gateway::with_revoker(&node, gateway_config.clone(), client_addr, revoker.clone())
         });
@@ -270,7 +276,7 @@ impl BoundListeners {
         let status = SidecarStatus::default();
         if let Some(gateway) = &gateway {
             if gateway.has_tls() {
-                client_certificate::watch(&node, gateway, status.reloads.clone()).await;
+                client_certificate::watch(&node, gateway, client_files, status.reloads.clone());
             }
             if let Some(addr) = http_addr {
                 gateway.clients().announce_http(addr);

@@ -18,6 +18,7 @@ pub(crate) struct FileWatch {
 type FileStamp = Option<(i64, i64, u64, u64)>;
 
 impl FileWatch {
+    /// Call this before reading the files, so that no change falls between the two.
     pub(crate) async fn start(paths: impl IntoIterator<Item = PathBuf>) -> Self {
         let mut watch = Self {
             paths: paths.into_iter().collect(),
@@ -25,6 +26,11 @@ impl FileWatch {
         };
         watch.reported = watch.stamps().await;
         watch
+    }
+
+    /// Makes the files count as changed.
+    pub(crate) fn mark_changed(&mut self) {
+        self.reported.clear();
     }
 
     /// Waits for the next change. A new certificate comes as several files, so it also waits until they

@@ -69,14 +69,35 @@ pub(crate) async fn reload_certificates(dir: &Path, node: &Node) -> Result<(), R
     }
 }
 
+/// Begins to watch the files. The caller of the sidecar has loaded the identity earlier, so the files
+/// count as changed if they already have something that it lacks.
+pub(crate) async fn watch(dir: &Path, loaded: Option<&Identity>) -> FileWatch {
+    let mut files = FileWatch::start(FILES.map(|name| dir.join(name))).await;
+    let dir = dir.to_owned();
+    let present = spawn_blocking(move || Identity::load_despite_damage(&dir)).await;
+    if let (Ok(Ok(present)), Some(loaded)) = (present, loaded)
+        && (present.chain() != loaded.chain()
+            || present.authorities() != loaded.authorities()
+            || has_more(present.revoked(), loaded.revoked())
+            || has_more(present.policies(), loaded.policies()))
+    {
+        files.mark_changed();
+    }
+    files
+}
+
+fn has_more<T: PartialEq>(present: &[T], loaded: &[T]) -> bool {
+    present.iter().any(|one| !loaded.contains(one))
+}
+
 /// Reads the files again after each change.
 pub(crate) async fn reload_on_change(
     dir: PathBuf,
+    mut files: FileWatch,
     node: Node,
     status: CertificateStatus,
     reloads: Reloads,
 ) {
-    let mut files = FileWatch::start(FILES.map(|name| dir.join(name))).await;
     loop {
         files.changed().await;
         let reloaded = reload(&dir, &node).await;

@@ -7,6 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
+use tidings::Identity;
+use tidings_sidecar::{Config, Sidecar};
 use tokio::time::Instant;
 
 use super::process::{Node, complaint, path, printed, tidings};
@@ -260,13 +262,30 @@ fn changed_certificates_are_reloaded_automatically() {
     let ca = Ca::create();
     ca.certify("n1", &["--valid-for", "10m"]);
     let node = ca.start("n1", &[]);
-    // A change during the node's first look at the directory is noticed only with the next change.
-    // So the test writes the files again and again.
+    ca.certify("n1", &["--valid-for", "20m"]);
+    node.running.has_said("reloaded certificates");
+    assert!(expiry(&node) > in_seconds(1_000));
+}
+
+#[tokio::test]
+async fn certificate_that_is_renewed_while_the_node_starts_is_served() {
+    let ca = Ca::create();
+    ca.certify("n1", &["--valid-for", "10m"]);
+    let mut config = Config {
+        client: None,
+        http: None,
+        tls_dir: Some(ca.at("n1").into()),
+        ..Config::default()
+    };
+    config.node.listen = "127.0.0.1:0".parse().unwrap();
+    let old = Identity::load(ca.at("n1").as_ref()).unwrap();
+    let validity = Some(old.validity());
+    ca.certify("n1", &["--valid-for", "20m"]);
+    let sidecar = Sidecar::start(config, Some(old)).await.unwrap();
     let deadline = Instant::now() + DEADLINE;
-    while expiry(&node) < in_seconds(1_000) {
+    while sidecar.node().certificate() == validity {
         assert!(Instant::now() < deadline, "never read again");
-        ca.certify("n1", &["--valid-for", "20m"]);
-        sleep(Duration::from_secs(5));
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
