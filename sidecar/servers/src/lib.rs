@@ -44,6 +44,8 @@ pub use config::Config;
 pub use gateway::{FileMode, GatewayConfig, TlsConfig};
 pub use http::{HttpConfig, MetricsConfig};
 pub use mcp::McpConfig;
+#[doc(hidden)]
+pub use mcp::convert_arguments;
 pub use otlp::{Attribute, Endpoint, ExportHeader, TracingConfig};
 pub use policy::PolicyNeed;
 pub use revocations::StoredRevocationsError;

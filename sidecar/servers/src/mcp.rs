@@ -40,6 +40,7 @@ use inbox::inboxes::Inboxes;
 use pending_receives::PendingReceives;
 use server::Handler;
 use shared::Shared;
+pub use tools::convert_arguments;
 
 use crate::api::{AttachEvent, SessionAttachRequest};
 use crate::common::caller::Caller;

@@ -6,6 +6,7 @@
 pub(crate) mod agents;
 pub(crate) mod arguments;
 pub(crate) mod claims;
+pub(crate) mod conversion;
 pub(crate) mod history;
 pub(crate) mod job_arguments;
 pub(crate) mod job_results;

@@ -15,7 +15,7 @@ use super::resources::resource_listener::ResourceListener;
 use super::resources::{self, ReadError, ResourceUri};
 use super::shared::{AttachedCaller, Shared};
 use super::tools::calls::Call;
-use super::tools::{ATTACHED_TOOLS, INSTRUCTIONS, TOOLS, attached_tools};
+use super::tools::{ATTACHED_TOOLS, INSTRUCTIONS, TOOLS, attached_tools, convert_arguments};
 use crate::common::caller::Caller;
 use crate::common::long_requests::TooManyLongRequests;
 
@@ -105,7 +105,8 @@ impl ServerHandler for Handler {
             attached: self.attached.as_ref(),
             context: &context,
         };
-        let given = request.arguments.unwrap_or_default();
+        let mut given = request.arguments.unwrap_or_default();
+        convert_arguments(&request.name, self.attached.is_some(), &mut given);
         let result = call.call(&request.name, given).await;
         let unknown =
             || ErrorData::invalid_params(format!("unknown tool {:?}", request.name), None);

@@ -17,7 +17,7 @@ mod tool_schema;
 
 use std::sync::LazyLock;
 
-use rmcp::model::Tool;
+use rmcp::model::{JsonObject, Tool};
 
 use self::operation_tools::OperationTool;
 use self::tool_schema::{acts, looks, tool};
@@ -26,6 +26,7 @@ use super::format::arguments::{
     UnsubscribeArguments,
 };
 use super::format::claims::{ClaimArguments, ClaimResult, ReleaseArguments, ReleaseResult};
+use super::format::conversion::convert_fields;
 use super::format::job_arguments::{
     GetJobArguments, ReportJobArguments, SubmitJobArguments, TakeJobArguments,
 };
@@ -43,6 +44,14 @@ pub(super) const INSTRUCTIONS: &str = "Agents in a cluster send each other messa
     Messages are delivered at most once, and you receive only those published while you are subscribed. To read earlier ones, if their topic stores them: history. \
     A job is stored until one agent has finished it, so use jobs for work or mail that must not get lost, or whose recipient may be offline. \
     To send one: submit_job, and later get_job for its result. To work on jobs or read your mail: take_job, then report_job, and repeat. Jobs do not come through receive.";
+
+/// Converts the arguments of a tool to the types in its schema. It is public only for the `tidings` program.
+pub fn convert_arguments(name: &str, is_attached: bool, given: &mut JsonObject) {
+    let tools = if is_attached { &ATTACHED_TOOLS } else { &TOOLS };
+    if let Some(tool) = tools.iter().find(|tool| tool.name == name) {
+        convert_fields(given, &tool.input_schema);
+    }
+}
 
 /// The list of tools, which never changes.
 pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
@@ -151,3 +160,45 @@ pub(super) static ATTACHED_TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
     let derive = |tool: &Tool| attached_tools::without_handles(tool.clone(), subscribe);
     TOOLS.iter().map(derive).collect()
 });
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn arguments_get_the_types_of_their_schema() {
+        let header = |value| json!([{ "name": "N", "value": value }]);
+        for (tool, name, given, meant) in [
+            (
+                "subscribe",
+                "topics",
+                json!(r#"["a","b"]"#),
+                json!(["a", "b"]),
+            ),
+            ("subscribe", "topic", json!("['a', 'b']"), json!(["a", "b"])),
+            ("subscribe", "topics", json!("7"), json!("7")),
+            (
+                "subscribe",
+                "metadata",
+                json!(r#"{"a":"1"}"#),
+                json!({ "a": "1" }),
+            ),
+            ("receive", "wait_seconds", json!("1"), json!(1)),
+            ("receive", "wait_seconds", json!(5.0), json!(5)),
+            ("receive", "wait_seconds", json!("0.5"), json!(0.5)),
+            ("publish", "keep", json!("False"), json!(false)),
+            ("publish", "headers", header(json!(1)), header(json!("1"))),
+            ("publish", "payload", json!("[1.10]"), json!("[1.10]")),
+            ("submit_job", "serial", json!(42), json!("42")),
+            ("submit_job", "key", json!("null"), json!("null")),
+            ("list_jobs", "limit", json!("1"), json!(1)),
+            ("list_jobs", "payloads", json!("true"), json!(true)),
+        ] {
+            let mut arguments = [(name.to_owned(), given)].into_iter().collect();
+            convert_arguments(tool, false, &mut arguments);
+            assert_eq!(arguments[name], meant, "{tool} {name}");
+        }
+    }
+}

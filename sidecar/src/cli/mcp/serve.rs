@@ -12,12 +12,12 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidings::Pattern;
 use tidings_servers::api::{AttachRequest, McpAgentName, SessionAttachRequest};
-use tidings_servers::mcp_json;
+use tidings_servers::{convert_arguments, mcp_json};
 use tokio::io::Stdin;
 use tokio::time::timeout;
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
 
-use super::agent::Agent;
+use super::agent::{Agent, tool_of};
 use super::listen::listen;
 use super::name;
 use super::sub_agents::{self, SubAgents};
@@ -197,6 +197,12 @@ impl Bridge {
 
     async fn answer(&self, mut request: Value) -> Value {
         let sub_agent = sub_agents::take_name(&mut request);
+        // The agent records some arguments, and must read them as the node does.
+        if let Some(tool) = tool_of(&request).map(str::to_owned)
+            && let Some(Value::Object(arguments)) = request.pointer_mut("/params/arguments")
+        {
+            convert_arguments(&tool, true, arguments);
+        }
         let (id, method) = (&request["id"], request["method"].as_str());
         let revision = self.revision.borrow().clone();
         let failed = |error: anyhow::Error| failure(id, INTERNAL_ERROR, &format!("{error:#}"));

@@ -185,7 +185,7 @@ async fn agent_returns_after_a_crash_of_its_node_and_learns_of_the_gap() {
     let bob = Host::start(user.tidings(&["mcp", "serve", "--name", "bob"]), newest()).await;
     let publish = |topic, text| printed(&["pub", "--server", &user.client, topic, text]);
     for _ in 0..2 {
-        bob.call("subscribe", json!({ "topics": ["news", "old"] }))
+        bob.call("subscribe", json!({ "topics": r#"["news", "old"]"# }))
             .await;
     }
     bob.call("unsubscribe", json!({ "topics": "old" })).await;

@@ -388,3 +388,14 @@ async fn failed_responder_fails_the_request() {
         "{failure}"
     );
 }
+
+#[tokio::test]
+async fn quoted_arguments_mean_what_their_schema_says() {
+    let server = TestServer::start().await;
+    let agent = server.agent();
+    let subscribed = agent.tool("subscribe", json!({ "topics": r#"["news","sport"]"# }));
+    let inbox = subscribed.await.unwrap()["inbox"].take();
+    agent.publish("sport", "1").await;
+    let received = agent.tool("receive", json!({ "inbox": inbox, "wait_seconds": "30" }));
+    assert_eq!(payloads(&received.await.unwrap()), ["1"]);
+}
