@@ -124,8 +124,8 @@ impl Mcp {
         let request = request
             .map(|body| mcp_json::without_null_params(&body).map_or(body, Bytes::from))
             .map(|body| mcp_json::with_exact_payload(&body).map_or(body, Bytes::from));
-        let (body, access) = (request.body().clone(), caller.access.clone());
-        let handler = Handler::new(&self.shared, caller, attached);
+        let body = request.body().clone();
+        let handler = Handler::new(&self.shared, caller.clone(), attached);
         let config = StreamableHttpServerConfig::default()
             .with_legacy_session_mode(false)
             .with_json_response(true)
@@ -156,7 +156,7 @@ impl Mcp {
         }
         if answer.status() == StatusCode::ACCEPTED {
             // The SDK ignores notifications, such as the cancellation of a call.
-            self.shared.pending_receives.cancel(&body, &access);
+            self.shared.cancel(&caller, &body).await;
         }
         Some(answer.map(Body::new))
     }

@@ -1,6 +1,10 @@
+use std::collections::VecDeque;
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use rmcp::model::{CancelledNotification, RequestId};
 use tidings::access::Access;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::format::json_size::is_too_long;
@@ -11,8 +15,26 @@ use super::format::json_size::is_too_long;
 /// connection. Without sessions, the node cannot know whose call that is, because
 /// clients count their ids from 0. So it ends all calls with this id and identity.
 /// A call that was ended by mistake returns no messages, and its agent calls again.
+///
+/// A cancellation can also cross the result, which the client then ignores. If it names no
+/// waiting call, it applies to the newest result with its id. A mistake then repeats messages.
 #[derive(Debug, Default)]
-pub(super) struct PendingReceives(Mutex<Vec<Entry>>);
+pub(super) struct PendingReceives {
+    waiting: Mutex<Vec<Entry>>,
+    /// The last result of each inbox, oldest first. Beyond [`ANSWERED_MAX`], the oldest is forgotten.
+    answered: Mutex<VecDeque<Answered>>,
+}
+
+/// A call without a cursor that has returned messages.
+#[derive(Debug)]
+pub(super) struct Answered {
+    id: RequestId,
+    access: Access,
+    at: Instant,
+    pub(super) inbox: String,
+    /// The cursor in its result.
+    pub(super) cursor: String,
+}
 
 #[derive(Debug)]
 struct Entry {
@@ -27,7 +49,7 @@ impl PendingReceives {
     /// request, which bounds the length of the list.
     pub(super) fn begin(&self, id: &RequestId, access: &Access) -> CancellationToken {
         let token = CancellationToken::new();
-        let mut calls = self.0.lock();
+        let mut calls = self.waiting.lock();
         calls.retain(|call| !call.token.is_cancelled());
         // No cancellation can name a longer id.
         if !is_too_long(id) {
@@ -40,22 +62,54 @@ impl PendingReceives {
         token
     }
 
-    /// Ends the calls that this message cancels, if it is a cancellation.
-    pub(super) fn cancel(&self, message: &[u8], access: &Access) {
-        if message.len() > MESSAGE_BYTES_MAX {
-            return;
+    /// Records the result of a call, in case that its cancellation is under way.
+    pub(super) fn record(&self, id: &RequestId, access: &Access, inbox: &str, cursor: &str) {
+        let mut answered = self.answered.lock();
+        answered.retain(|call| call.inbox != inbox);
+        if answered.len() >= ANSWERED_MAX {
+            answered.pop_front();
         }
-        let Ok(cancelled) = serde_json::from_slice::<CancelledNotification>(message) else {
-            return;
-        };
-        for call in self.0.lock().iter() {
-            let is_named = cancelled.params.request_id.as_ref() == Some(&call.id);
-            if is_named && call.access.is_same(access) {
+        if !is_too_long(id) {
+            answered.push_back(Answered {
+                id: id.clone(),
+                access: access.clone(),
+                at: Instant::now(),
+                inbox: inbox.to_owned(),
+                cursor: cursor.to_owned(),
+            });
+        }
+    }
+
+    /// Ends the calls that this message cancels, if it is a cancellation. Returns the call if it has
+    /// been answered already.
+    pub(super) fn cancel(&self, message: &[u8], access: &Access) -> Option<Answered> {
+        if message.len() > MESSAGE_BYTES_MAX {
+            return None;
+        }
+        let cancelled: CancelledNotification = serde_json::from_slice(message).ok()?;
+        let id = cancelled.params.request_id?;
+        let mut was_waiting = false;
+        for call in self.waiting.lock().iter() {
+            if call.id == id && call.access.is_same(access) && !call.token.is_cancelled() {
                 call.token.cancel();
+                was_waiting = true;
             }
         }
+        if was_waiting {
+            return None;
+        }
+        let mut answered = self.answered.lock();
+        let index = answered
+            .iter()
+            .rposition(|call| call.id == id && call.access.is_same(access))?;
+        answered
+            .remove(index)
+            .filter(|call| call.at.elapsed() < CROSSING_MAX)
     }
 }
 
+const ANSWERED_MAX: usize = 1_024;
+/// How long after a result its cancellation may arrive.
+const CROSSING_MAX: Duration = Duration::from_secs(30);
 /// The maximum length of a cancellation.
 const MESSAGE_BYTES_MAX: usize = 8 << 10;

@@ -46,6 +46,18 @@ struct Link {
     cursor: RefCell<Option<String>>,
     /// The model has yet to be told of these subscriptions.
     restarted: RefCell<Restarted>,
+    before_receive: RefCell<Option<BeforeReceive>>,
+}
+
+/// The state before the last successful `receive`. The host ignores that result if its cancellation has
+/// crossed it.
+#[derive(Debug)]
+struct BeforeReceive {
+    request_id: Value,
+    cursor: Option<String>,
+    places: HistoryPlaces,
+    restarted: Restarted,
+    has_lost_places: bool,
 }
 
 impl Agent {
@@ -167,6 +179,7 @@ impl Agent {
             client,
             cursor,
             restarted: RefCell::new(restarted),
+            before_receive: RefCell::default(),
         })));
         Ok(events)
     }
@@ -179,7 +192,7 @@ impl Agent {
         revision: Option<&str>,
         notify: impl Fn(&Value) -> anyhow::Result<()>,
     ) -> anyhow::Result<Value> {
-        let _turn = match tool_of(message) {
+        let turn = match tool_of(message) {
             Some("receive") => Some(self.receive_turn.acquire().await?),
             _ => None,
         };
@@ -197,9 +210,18 @@ impl Agent {
                     sleep(REPEAT_DELAY).await;
                 }
                 Err(error) => return Err(error),
+                // The previous result was cancelled meanwhile, and its messages come first.
+                Ok(_) if turn.is_some() && *link.cursor.borrow() != cursor => {}
                 Ok(mut response) => {
-                    if let Some(cursor) = take_meta(&mut response, AttachEvent::CURSOR_KEY) {
-                        link.cursor.replace(Some(cursor));
+                    if let Some(next) = take_meta(&mut response, AttachEvent::CURSOR_KEY) {
+                        link.cursor.replace(Some(next));
+                        link.before_receive.replace(Some(BeforeReceive {
+                            request_id: message["id"].clone(),
+                            cursor,
+                            places: self.subscriptions.borrow().places.clone(),
+                            restarted: link.restarted.borrow().clone(),
+                            has_lost_places: self.has_lost_places.get(),
+                        }));
                     }
                     let tool = tool_of(message).unwrap_or_default();
                     let arguments = &message["params"]["arguments"];
@@ -214,6 +236,23 @@ impl Agent {
                 }
             }
         }
+    }
+
+    /// Takes back the last result of `receive` if it has answered this request, so that the next call
+    /// gets its messages.
+    pub(super) fn take_back(&self, request_id: &Value) {
+        let Ok(link) = self.link.borrow().clone() else {
+            return;
+        };
+        let is_named = |before: &mut BeforeReceive| before.request_id == *request_id;
+        let Some(before) = link.before_receive.borrow_mut().take_if(is_named) else {
+            return;
+        };
+        link.cursor.replace(before.cursor);
+        link.restarted.replace(before.restarted);
+        self.has_lost_places.set(before.has_lost_places);
+        self.subscriptions.borrow_mut().return_to(&before.places);
+        self.save();
     }
 
     /// Waits until the agent is attached, however long that takes. The result then waits for the end

@@ -185,9 +185,14 @@ impl Bridge {
                 }))
             }
             (None, Some("notifications/cancelled")) => {
-                calls
-                    .remove(&message["params"]["requestId"].to_string())?
-                    .abort();
+                let id = &message["params"]["requestId"];
+                match calls.remove(&id.to_string()) {
+                    Some(call) => call.abort(),
+                    None => {
+                        self.agent.take_back(id);
+                        self.sub_agents.take_back(id);
+                    }
+                }
                 None
             }
             // The node has no use for other notifications, and sends no requests.

@@ -86,6 +86,13 @@ impl SubAgents {
         }
     }
 
+    /// Calls [`Agent::take_back`] for each sub-agent.
+    pub(super) fn take_back(&self, request_id: &Value) {
+        for sub_agent in self.by_name.borrow().values() {
+            sub_agent.agent.take_back(request_id);
+        }
+    }
+
     async fn find_or_start(&self, name: &AgentName) -> anyhow::Result<Rc<SubAgent>> {
         let permit = self.new_connections.reserve().await.ok();
         let permit = permit.context("the server is stopping")?;

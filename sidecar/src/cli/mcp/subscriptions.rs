@@ -65,6 +65,15 @@ impl Subscriptions {
         self.places.extend(passed);
     }
 
+    /// Moves the present subscriptions back to these places.
+    pub(super) fn return_to(&mut self, earlier: &HistoryPlaces) {
+        for (pattern, place) in &mut self.places {
+            if let Some(earlier) = earlier.get(pattern) {
+                place.clone_from(earlier);
+            }
+        }
+    }
+
     /// Records a successful call of `subscribe`.
     pub(super) fn record_subscribed(&mut self, arguments: &Value, begun: HistoryPlaces) {
         let options = json!({ "queue": arguments["queue"], "metadata": arguments["metadata"] });

@@ -365,3 +365,31 @@ async fn only_a_job_that_is_due_causes_a_notice() {
         .await;
     }
 }
+
+#[test]
+fn cancellation_that_crosses_the_result_of_receive_loses_no_message() {
+    let node = Node::start(&[]);
+    let state = tempfile::tempdir().unwrap();
+    let mut serve = tidings(&["mcp", "serve", "--name", "bob", "--http", &node.http]);
+    let (input, host) = std::io::pipe().unwrap();
+    serve.stdin(input).env("XDG_STATE_HOME", state.path());
+    let mut server = Running::start(serve);
+    let mut lines = server.stdout().lines();
+    let send = |message: Value| writeln!(&host, "{message}").unwrap();
+    let mut receive = |id: u64, seconds: u64, sub_agent: &str| {
+        let arguments = json!({ "wait_seconds": seconds, "sub_agent": sub_agent });
+        let params = json!({ "name": "receive", "arguments": arguments });
+        send(json!({ "jsonrpc": "2.0", "id": id, "method": "tools/call", "params": params }));
+        let response: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+        response["result"]["structuredContent"]["messages"][0]["payload"].clone()
+    };
+    for (id, sub_agent) in [(10, ""), (20, "helper")] {
+        receive(id, 0, sub_agent);
+        node.publish(&["agent.bob", "hello"]);
+        assert_eq!(receive(id + 1, 30, sub_agent), "hello");
+        let params = json!({ "requestId": id + 1 });
+        send(json!({ "jsonrpc": "2.0", "method": "notifications/cancelled", "params": params }));
+        assert_eq!(receive(id + 2, 0, sub_agent), "hello");
+        assert_eq!(receive(id + 3, 0, sub_agent), Value::Null);
+    }
+}

@@ -235,3 +235,23 @@ async fn inbox_does_not_get_the_requests_of_its_agent_at_any_node() {
     }
     assert!(payloads(&home.receive(&own, 0).await.unwrap()).is_empty());
 }
+
+#[tokio::test]
+async fn cancellation_that_crosses_the_result_of_receive_loses_no_message_at_any_node() {
+    let cluster = Cluster::start(|_| ()).await;
+    let agents = cluster.agents(None);
+    let inbox = agents[0].subscribe("news").await;
+    for (agent, text) in agents.iter().zip(["here", "there"]) {
+        agent.publish("news", text).await;
+        assert_eq!(payloads(&agent.receive(&inbox, 30).await.unwrap()), [text]);
+        let params = json!({ "requestId": 1 });
+        let cancellation =
+            json!({ "jsonrpc": "2.0", "method": "notifications/cancelled", "params": params });
+        let request = agent.http.post(&agent.url).json(&cancellation);
+        let request = request.header("accept", "application/json, text/event-stream");
+        assert_eq!(request.send().await.unwrap().status(), 202);
+        assert_eq!(payloads(&agent.receive(&inbox, 0).await.unwrap()), [text]);
+        assert!(payloads(&agent.receive(&inbox, 0).await.unwrap()).is_empty());
+    }
+    cluster.local.leave().await;
+}

@@ -41,7 +41,7 @@ pub(crate) struct AgentInbox {
     /// Set if the inbox belongs to a connection.
     pub(crate) attachment: OnceLock<Attachment>,
     reader: Mutex<Reader>,
-    /// Wakes the waiting call when there is a gap or a lost claim.
+    /// Wakes the waiting call when there is a gap, a lost claim, or a result to repeat.
     loss_found: Notify,
     /// Lets one call wait at a time. Otherwise messages could arrive out of order.
     turn: Semaphore,
@@ -55,6 +55,7 @@ impl AgentInbox {
         let reader = Reader {
             inbox: ResumableInbox::new(&session, inbox),
             next: Cursor::default(),
+            previous: Cursor::default(),
             has_gap: false,
         };
         Self {
@@ -118,6 +119,15 @@ impl AgentInbox {
             return Ok(self.nothing(wanted));
         };
         Ok(self.take(until, wanted).await?.1)
+    }
+
+    /// Makes the next call repeat the result that has this cursor, unless a later result has followed it.
+    pub(crate) fn repeat(&self, cursor: &str) {
+        let mut reader = self.reader.lock();
+        if cursor.parse() == Ok(reader.next) {
+            reader.next = reader.previous;
+            self.loss_found.notify_waiters();
+        }
     }
 
     /// Receives for an agent at another node that has no cursor. `send` answers that node. Unless

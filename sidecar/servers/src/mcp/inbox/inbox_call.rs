@@ -45,6 +45,8 @@ pub(crate) enum InboxAction {
     },
     /// The node has the whole result of `Receive`.
     Confirm,
+    /// The agent has cancelled the call whose result had this cursor.
+    Repeat(String),
     /// Publish a message. The data is the arguments.
     Publish,
     /// End the inbox.

@@ -44,6 +44,10 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
                 }
                 InboxAction::Confirm if inbox.hand_over.confirm(asked.call) => InboxReply::DONE,
                 InboxAction::Confirm => InboxReply::RETURNED,
+                InboxAction::Repeat(cursor) => {
+                    inbox.repeat(&cursor);
+                    InboxReply::DONE
+                }
                 InboxAction::Publish if data.len() <= bytes_max => {
                     spawner.spawn(publish(inbox, data, caller));
                     continue;

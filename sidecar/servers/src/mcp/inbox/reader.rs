@@ -16,6 +16,8 @@ use crate::mcp::format::results::ReceiveResult;
 pub(crate) struct Reader {
     pub(crate) inbox: ResumableInbox,
     pub(crate) next: Cursor,
+    /// The place before the last result that was not empty.
+    pub(crate) previous: Cursor,
     /// Whether this node has had a gap that no result has reported yet.
     pub(crate) has_gap: bool,
 }
@@ -89,6 +91,9 @@ impl Reader {
                 result.passed.extend(message.cursor().map(str::to_owned));
             }
             at = next;
+        }
+        if !result.is_empty() {
+            self.previous = from;
         }
         self.next = at;
         result.cursor = Some(at.to_string());

@@ -69,6 +69,12 @@ impl RemoteInbox<'_> {
         Ok(confirmed.await?.map(|_| result).unwrap_or_default())
     }
 
+    /// Makes the next call repeat the result that has this cursor.
+    pub(crate) async fn repeat(&self, cursor: String) -> Result<(), ToolError> {
+        let asked = self.ask_until_answered(0, InboxAction::Repeat(cursor), Duration::ZERO);
+        asked.await.map(drop)
+    }
+
     /// Publishes a message as the agent of the inbox. A call that may have arrived is not repeated,
     /// so that nothing is published twice.
     pub(crate) async fn publish(

@@ -1,6 +1,5 @@
 //! The call of a tool, and the implementations of the tools for messages.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rmcp::RoleServer;
@@ -30,13 +29,10 @@ use crate::mcp::format::results::{
     PublishResult, ReceiveResult, SubscribeResult, UnsubscribeResult,
 };
 use crate::mcp::format::tool_error::{InboxError, ToolError};
-use crate::mcp::inbox::agent_inbox::{self, AgentInbox};
+use crate::mcp::inbox::agent_inbox;
 use crate::mcp::inbox::cursor::Cursor;
-use crate::mcp::inbox::inbox_handle::InboxHandle;
-use crate::mcp::inbox::owner::Owner;
 use crate::mcp::inbox::reader::Wanted;
-use crate::mcp::inbox::remote_inbox::RemoteInbox;
-use crate::mcp::shared::{AttachedCaller, Shared};
+use crate::mcp::shared::{AttachedCaller, FoundInbox, Shared};
 
 /// A call of a tool.
 pub(crate) struct Call<'a> {
@@ -44,13 +40,6 @@ pub(crate) struct Call<'a> {
     pub(crate) caller: &'a Caller,
     pub(crate) attached: Option<&'a AttachedCaller>,
     pub(crate) context: &'a RequestContext<RoleServer>,
-}
-
-/// The inbox that an agent names. It may be at another node, because a balancer gives each request
-/// to any node.
-pub(super) enum FoundInbox<'a> {
-    Here(InboxHandle, Arc<AgentInbox>),
-    Elsewhere(RemoteInbox<'a>),
 }
 
 impl Call<'_> {
@@ -188,6 +177,9 @@ impl Call<'_> {
                  up to {WAIT_SECONDS_MAX} and below the time after which your host gives up a call.",
                 given.wait_seconds
             ));
+        } else if let (None, Some(cursor)) = (wanted.cursor, &received.cursor) {
+            let calls = &self.shared.pending_receives;
+            calls.record(&self.context.id, &self.caller.access, &given.inbox, cursor);
         }
         Ok(received)
     }
@@ -230,26 +222,12 @@ impl Call<'_> {
         self.inbox_or(handle, ToolError::unknown_inbox)
     }
 
-    /// Finds the inbox with this handle. Whether another node has it is known only when that node
-    /// is asked. `unknown` makes the error from the expiry of inboxes.
     pub(super) fn inbox_or(
         &self,
         handle: &str,
         unknown: fn(Duration) -> ToolError,
     ) -> Result<FoundInbox<'_>, ToolError> {
-        let unknown = || unknown(self.shared.config.inbox_expiry.get());
-        let handle = InboxHandle::parse(handle).ok_or_else(unknown)?;
-        if handle.node != *self.shared.node.name() {
-            return Ok(FoundInbox::Elsewhere(RemoteInbox {
-                node: &self.shared.node,
-                handle,
-                caller: Owner::of(self.caller),
-                unknown: unknown(),
-            }));
-        }
-        let inboxes = &self.shared.inboxes;
-        let inbox = inboxes.find(&handle.secret, &Owner::of(self.caller));
-        Ok(FoundInbox::Here(handle, inbox.ok_or_else(unknown)?))
+        self.shared.find_inbox(self.caller, handle, unknown)
     }
 
     /// Waits for something from an inbox, in a place for long requests. The result is empty if the

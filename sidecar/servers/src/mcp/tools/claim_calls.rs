@@ -6,12 +6,13 @@ use tidings::Topic;
 use tidings::claims::{ClaimError, ClaimReason};
 use tokio::time::{Instant, sleep};
 
-use super::calls::{Call, FoundInbox, WAIT_SECONDS_MAX};
+use super::calls::{Call, WAIT_SECONDS_MAX};
 use crate::mcp::format::claims::{
     ClaimArguments, ClaimOutcome, ClaimResult, ReleaseArguments, ReleaseResult, claimed_topic,
 };
 use crate::mcp::format::parsing::check_range;
 use crate::mcp::format::tool_error::ToolError;
+use crate::mcp::shared::FoundInbox;
 
 impl Call<'_> {
     pub(super) async fn claim(&self, given: ClaimArguments) -> Result<ClaimResult, ToolError> {

@@ -8,7 +8,7 @@ use tidings::jobs::{Due, JobOptions, JobState, SubmitOptions};
 use tidings::{Pattern, Scope};
 use tokio::time::{Instant, sleep};
 
-use super::calls::{Call, FoundInbox, WAIT_SECONDS_MAX};
+use super::calls::{Call, WAIT_SECONDS_MAX};
 use crate::common::job_options::widen;
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 use crate::mcp::format::job_arguments::{
@@ -20,6 +20,7 @@ use crate::mcp::format::job_results::{
 use crate::mcp::format::parsing::{build_message, check_range, parse_argument, parse_optional};
 use crate::mcp::format::tool_error::ToolError;
 use crate::mcp::inbox::taken_jobs::{Pickup, WAIT_MIN};
+use crate::mcp::shared::FoundInbox;
 use crate::operations::definition::Request;
 use crate::operations::jobs::{GetJob, RequestWait};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings::requests::RequestError;
 use tidings::{BroadcastOptions, Message, Receipt, Scope, Session};
 
-use super::calls::{Call, FoundInbox, WAIT_SECONDS_MAX};
+use super::calls::{Call, WAIT_SECONDS_MAX};
 use crate::api::message::MessageResult;
 use crate::mcp::format::arguments::{GetArguments, PublishArguments, RequestArguments};
 use crate::mcp::format::parsing::{build_message, check_range, parse_argument};
@@ -14,6 +14,7 @@ use crate::mcp::format::result_size::ITEMS_BYTES_MAX;
 use crate::mcp::format::results::{GetResult, RequestResult};
 use crate::mcp::format::tool_error::ToolError;
 use crate::mcp::inbox::remote_inbox::RemoteInbox;
+use crate::mcp::shared::FoundInbox;
 
 impl Call<'_> {
     pub(super) async fn request(
