@@ -113,7 +113,7 @@ impl Keep {
             "false" | "no" | "0" => return Ok(None),
             "true" | "yes" | "1" => Self::Always,
             "clear" => Self::Clear,
-            _ => match tidings_bounds::parse_duration(text) {
+            time => match tidings_bounds::parse_duration(time) {
                 Ok(time) if (Duration::from_millis(1)..=KEEP_MAX).contains(&time) => {
                     Self::For(time)
                 }

@@ -39,16 +39,14 @@ impl Rate {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        const BURST: &str = "burst";
         let count = |text: &str| {
             let count = text.trim().parse().ok();
             count.filter(|count| (1..=MESSAGES_MAX).contains(count))
         };
+        // A month is too long for a period, so a capital M means minutes. Signed policies may have one.
+        let text = text.to_ascii_lowercase();
         let (messages, rest) = text.split_once('/')?;
-        let (period, burst) = match rest.to_ascii_lowercase().find(BURST) {
-            Some(at) => (&rest[..at], &rest[at + BURST.len()..]),
-            None => (rest, messages),
-        };
+        let (period, burst) = rest.split_once("burst").unwrap_or((rest, messages));
         let period = period.trim().trim_end_matches(',');
         let parse = tidings_bounds::parse_duration;
         let period = parse(period).or_else(|_| parse(&format!("1{period}")));
@@ -118,6 +116,7 @@ mod tests {
             ("10/5min", "10/5m"),
             ("1000/hour burst 20", "1000/h, burst 20"),
             ("2/d", "2/day"),
+            ("2/5M", "2/5m"),
             ("2/PT5M", "2/5m"),
         ] {
             assert_eq!(text.parse::<Rate>().unwrap().to_string(), rate);
@@ -129,7 +128,6 @@ mod tests {
             "-1/s",
             "1/0s",
             "1/year",
-            "1/5M",
             "1/s burst 0",
             "1/",
         ] {
