@@ -7,7 +7,7 @@
 #[cfg_attr(not(feature = "schemas"), path = "schemas/no_checker.rs")]
 mod checker;
 #[cfg(feature = "schemas")]
-mod recursion;
+mod payload_cost;
 #[cfg(feature = "schemas")]
 mod schema_cost;
 

@@ -152,6 +152,7 @@ async fn format_and_nullable_are_applied() {
         "kind": { "type": "string", "enum": ["a"], "nullable": true },
         "page": { "allOf": [{ "$ref": "#/$defs/page" }], "nullable": true },
         "size": { "type": "integer", "format": "int64", "nullable": false },
+        "wait": { "type": "string", "format": "duration" },
     });
     let schema = json!({ "properties": properties, "$defs": pages()["$defs"] });
     describe(&node, "a", carrying(&schema)).unwrap();
@@ -161,6 +162,8 @@ async fn format_and_nullable_are_applied() {
             true,
         ),
         (json!({ "day": null, "kind": null, "page": null }), true),
+        (json!({ "wait": "-P1Y35DT1H1.5S" }), true),
+        (json!({ "wait": "5s" }), false),
         (json!({ "day": "tomorrow" }), false),
         (json!({ "kind": "b" }), false),
         (json!({ "page": 0 }), false),
@@ -190,6 +193,21 @@ async fn no_schema_and_payload_take_long_to_check() {
         refused.to_string().contains("the limit for this schema"),
         "{refused}"
     );
+}
+
+#[tokio::test]
+async fn embeddings_are_checked_beside_patterns() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let (session, _inbox) = open_session(&node);
+    let name = json!({ "type": "string", "pattern": "^[a-z]+$" });
+    let vector = json!({ "type": "array", "items": { "type": "number" } });
+    let document = json!({ "properties": { "name": name, "vector": vector } });
+    describe(&node, "a", carrying(&json!({ "items": document }))).unwrap();
+    let mut documents = vec![json!({ "name": "a", "vector": vec![0.123_456_789; 1_536] }); 32];
+    publish(&session, "a", &json!(documents).to_string()).unwrap();
+    documents[31]["vector"][7] = json!(null);
+    let refused = publish(&session, "a", &json!(documents).to_string()).unwrap_err();
+    assert!(refused.to_string().contains("/31/vector/7"), "{refused}");
 }
 
 #[tokio::test]

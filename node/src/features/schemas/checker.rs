@@ -2,15 +2,16 @@
 //!
 //! Schemas come from other clients, and messages are checked on their publishers'
 //! threads. So the node refuses schemas that could take long: those that refer to other
-//! documents, are very deep, or branch very often. It also refuses messages that are too
-//! large for their schema, or too deep for a recursive one.
+//! documents, are very deep, or branch very often. It also refuses payloads whose
+//! check would be too much work.
 
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{PatternOptions, ValidationError, Validator};
 use serde_json::{Map, Value, json};
+use tidings_bounds::parse_duration;
 use tidings_membership::Schema;
 
-use super::recursion;
+use super::payload_cost;
 use super::schema_cost::SchemaCost;
 use crate::features::broadcast_error::BroadcastError;
 
@@ -18,8 +19,7 @@ use crate::features::broadcast_error::BroadcastError;
 pub(crate) struct Checker {
     validator: Validator,
     cost: SchemaCost,
-    /// The schema, if it is recursive. Its cost then depends on the shape of each payload.
-    recursive: Option<Value>,
+    schema: Value,
 }
 
 /// Compiles a schema. The error says why the schema cannot be used.
@@ -32,6 +32,7 @@ pub(crate) fn compile(schema: &Schema) -> Result<Checker, String> {
     let options = jsonschema::options()
         .offline()
         .should_validate_formats(true)
+        .with_format("duration", is_duration)
         .with_pattern_options(patterns);
     let mut standard = value.clone();
     replace_nullable(&mut standard);
@@ -47,8 +48,14 @@ pub(crate) fn compile(schema: &Schema) -> Result<Checker, String> {
     Ok(Checker {
         validator,
         cost,
-        recursive: cost.is_recursive().then_some(value),
+        schema: value,
     })
+}
+
+/// Accepts ISO 8601, as Pydantic writes it. The standard's stricter grammar refuses `PT1.5S` and `PT1H5S`.
+fn is_duration(text: &str) -> bool {
+    let text = text.trim_prefix('-');
+    text.starts_with('P') && parse_duration(text).is_ok()
 }
 
 /// Rewrites each `nullable: true` of OpenAPI 3.0 in the terms of JSON Schema.
@@ -111,18 +118,20 @@ pub(super) fn check(checker: &Checker, payload: &[u8]) -> Result<(), BroadcastEr
         pointer: pointer.to_owned(),
         problem,
     };
-    let (bytes, bytes_max) = (payload.len(), checker.cost.payload_bytes_max());
-    if bytes > bytes_max {
-        let problem = format!("it has {bytes} bytes, the limit for this schema is {bytes_max}");
-        return Err(refuse("", problem));
-    }
     let value: Value = serde_json::from_slice(payload)
         .map_err(|error| refuse("", format!("it is not JSON: {}", cause(payload, &error))))?;
-    if let Some(schema) = &checker.recursive
-        && !recursion::is_affordable(schema, &value)
+    let bytes = payload.len();
+    let bytes_max = checker.cost.payload_bytes_max();
+    if (bytes > bytes_max || checker.cost.is_recursive())
+        && !payload_cost::is_affordable(&checker.schema, &value)
     {
-        let problem = "it is nested too deeply to be checked against this recursive schema";
-        return Err(refuse("", problem.to_owned()));
+        let problem = match bytes > bytes_max {
+            true => format!(
+                "it has {bytes} bytes, and the limit for this schema is {bytes_max} unless the check is simple"
+            ),
+            false => "it is nested too deeply to be checked against this recursive schema".into(),
+        };
+        return Err(refuse("", problem));
     }
     checker.validator.validate(&value).map_err(|error| {
         let pointer = error.instance_path();

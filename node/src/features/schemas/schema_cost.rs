@@ -51,7 +51,7 @@ impl SchemaCost {
         self.is_recursive
     }
 
-    /// The longest payload that is checked against this schema.
+    /// The longest payload whose check is affordable, whatever its content.
     pub(crate) fn payload_bytes_max(&self) -> usize {
         WORK_MAX / self.parts.max(1)
     }

@@ -1,7 +1,7 @@
-//! Bounds the work of checking one payload against a recursive schema.
+//! Bounds the work of checking one payload, where the sizes of the schema and the payload say too little.
 //!
-//! Such a schema may check a value twice as often with each level of the payload, so its size says
-//! nothing. This module walks the payload as a validator would that takes every branch, and counts.
+//! A recursive schema may check a value twice as often with each level of the payload, whereas a long list of numbers
+//! meets few parts of its schema. This module walks the payload as a validator would that takes every branch, and counts.
 
 use serde_json::{Map, Value};
 
@@ -90,6 +90,8 @@ impl Walk<'_> {
             }
             "pattern" => self.spend(PATTERN_PARTS * value.as_str().map_or(0, str::len)),
             "format" | "minLength" | "maxLength" => self.spend(value.as_str().map_or(0, str::len)),
+            // Their work depends on all other keywords.
+            "unevaluatedItems" | "unevaluatedProperties" => None,
             "uniqueItems" => self.spend(size(value)),
             "const" | "enum" | "required" | "dependentRequired" => self.spend(size(content)),
             _ => self.spend(1),
