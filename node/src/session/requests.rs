@@ -300,6 +300,10 @@ impl Session {
         payload: impl Into<Bytes>,
     ) -> Result<Receipt, BroadcastError> {
         let mut receipt = Receipt::default();
+        // An acknowledgement cannot carry the error, and the publisher would take it for success.
+        if asker.reply_to.is_none() && reports_failure(&headers) {
+            return Ok(receipt);
+        }
         if let Some(reply_to) = &asker.reply_to {
             let mut answer = Message::new(reply_to.clone(), payload).with_headers(headers);
             if asker.acknowledger.is_some() {
@@ -378,17 +382,22 @@ impl Session {
     }
 }
 
+fn reports_failure(headers: &Headers) -> bool {
+    headers
+        .get(ERROR_HEADER)
+        .or(headers.get(ERROR_CODE_HEADER))
+        .is_some()
+}
+
 impl Message {
     /// Returns the failure that this answer reports, if it has [`ERROR_HEADER`] or [`ERROR_CODE_HEADER`].
     pub fn responder_error(&self) -> Option<ResponderError> {
         let reason = self.headers.get(ERROR_HEADER);
-        let code = self.headers.get(ERROR_CODE_HEADER);
-        reason.or(code)?;
         let reason = reason.filter(|reason| !reason.is_empty());
-        Some(ResponderError {
+        reports_failure(&self.headers).then(|| ResponderError {
             reason: reason
                 .map_or_else(|| String::from_utf8_lossy(&self.payload).into(), Into::into),
-            code: code.map(Into::into),
+            code: self.headers.get(ERROR_CODE_HEADER).map(Into::into),
             payload: self.payload.clone(),
         })
     }

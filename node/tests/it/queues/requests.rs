@@ -277,5 +277,11 @@ async fn failed_responder_fails_a_request_and_is_listed_apart_by_gather() {
     let gathered = asker.gather(message("sum", ""), DEADLINE.try_into().unwrap());
     let gathered = gathered.await.unwrap();
     assert_eq!((gathered.answers.len(), gathered.failed.len()), (0, 1));
+    let options = tidings::assured::AssuredOptions {
+        wait_for: tidings::assured::WaitFor::Acknowledged,
+        timeout: Time::of_ms::<200>(),
+    };
+    let assured = asker.broadcast_assured(message("sum", ""), options);
+    assert!(!assured.unwrap().await.is_complete());
     cluster.leave().await;
 }
