@@ -14,6 +14,7 @@ use axum::routing::{MethodRouter, any, get, on};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
 use super::error::Error;
@@ -89,7 +90,7 @@ impl BoxedHandler {
         let known = (!route.is_lenient).then(|| route.query_names());
         Self(Arc::new(move |request, state| {
             if let Some(known) = &known
-                && let Err(refusal) = refuse_unknown(request.uri(), known)
+                && let Err(refusal) = check_query(request.uri(), known)
             {
                 return ready(refusal.into_response()).boxed();
             }
@@ -98,7 +99,11 @@ impl BoxedHandler {
     }
 }
 
-fn refuse_unknown(uri: &Uri, known: &BTreeSet<String>) -> Result<(), Error> {
+fn check_query(uri: &Uri, known: &BTreeSet<String>) -> Result<(), Error> {
+    // The parser would replace invalid bytes, so that different keys became equal.
+    percent_decode_str(uri.query().unwrap_or_default())
+        .decode_utf8()
+        .map_err(|_| Error::bad_request("the query is not percent-encoded UTF-8"))?;
     let Query(given) = Query::<Vec<(String, String)>>::try_from_uri(uri)
         .map_err(|error| Error::bad_request(error.body_text()))?;
     let Some((name, _)) = given.iter().find(|(name, _)| !known.contains(name)) else {

@@ -116,3 +116,12 @@ async fn only_the_page_and_the_routes_of_nats_ignore_unknown_parameters() {
     let expected = "/ /connz /healthz /nats /page/{file} /routez /subscriptionsz /subsz /varz";
     assert_eq!(lenient.join(" "), expected);
 }
+
+#[tokio::test]
+async fn query_that_is_not_utf8_is_refused() {
+    let (_node, base) = start().await;
+    let submit = |key| reqwest::Client::new().post(format!("{base}/v1/topics/a/jobs?key={key}"));
+    let status = async |key| submit(key).send().await.unwrap().status();
+    assert_eq!(status("caf%C3%A9").await, StatusCode::CREATED);
+    assert_eq!(status("caf%E9").await, StatusCode::BAD_REQUEST);
+}
