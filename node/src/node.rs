@@ -72,7 +72,6 @@ use crate::features::history::file::HistoryFile;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::Service;
 use crate::features::kept::file::KeptFile;
-use crate::features::quorum::lessees::Work;
 use crate::features::streams::local_streams::StreamStats;
 use crate::features::{explanation, schemas};
 use crate::session::inbox::Inbox;
@@ -586,15 +585,10 @@ impl Inner {
                 self.jobs.leave(drain / 4).await;
                 self.jobs_closed.cancel();
             };
-            let leaves_holders = self.sessions.claims.leaves_holders();
-            let work = if leaves_holders {
-                Work::CLAIMS
-            } else {
-                Work::NONE
-            };
+            let legacy = self.sessions.claims.legacy();
             let _ = tokio::join!(
                 jobs_left,
-                timeout(left() / 2, self.sessions.quorum.leave(work))
+                timeout(left() / 2, self.sessions.quorum.leave(legacy))
             );
             let _ = timeout(left() / 4, self.sessions.features.histories.hand_over()).await;
             self.sessions.membership.depart(left() / 2).await;

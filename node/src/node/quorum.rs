@@ -63,13 +63,14 @@ impl Node {
         let needs_peer = self.config().has_had_peers || is_restored && search.expects_peers();
         let reaches_seeds = move || {
             let nodes = membership.view().nodes();
-            if needs_peer && nodes.len() == 1 {
+            let has_peer = nodes.iter().any(|node| node.live && !node.is_self);
+            if needs_peer && !has_peer {
                 return false;
             }
             // A seed may lead to a node that announces another address, for example through a load balancer.
             let answers = |addr: &SocketAddr| {
                 nodes.iter().any(|node| node.live && node.run.addr == *addr)
-                    || nodes.len() > 1
+                    || has_peer
                         && began.elapsed() >= SEARCH_MAX
                         && transport.dial_failure(*addr).is_none()
             };
@@ -78,7 +79,7 @@ impl Node {
                 addrs.is_ok_and(|addrs| addrs.is_empty() || addrs.iter().any(answers))
             };
             // As with voters, a tie goes to one side only. A node that is alone may be cut off.
-            let wins_tie = nodes.len() > 1
+            let wins_tie = has_peer
                 && seeds
                     .iter()
                     .min_by_key(|seed| seed.as_str())

@@ -30,7 +30,8 @@ use super::ticket::{Claimant, Name, Terms, Ticket};
 use super::wait::{ClaimWait, WaitCode};
 use super::wire::{ClaimReply, Run, VERDICTS_BYTES_MAX, Verdict};
 use crate::features::quorum::lease::{FRESH, Lease, Obstacle};
-use crate::features::quorum::lessees::LEASE;
+use crate::features::quorum::lessees::{LEASE, Work};
+use crate::features::quorum::participant::Legacy;
 use crate::features::resume_key::EXCLUSIVE_WAIT;
 
 #[derive(Debug)]
@@ -371,11 +372,15 @@ impl Arbiter {
         claims.any(|((session, _), claim)| *session != NO_SESSION && claim.terms.mark.is_none())
     }
 
-    /// Whether claims that need a majority may go on without this node, and only its peers know which.
-    pub(super) fn leaves_holders(&self) -> bool {
-        let mut claims = self.claims.values();
-        self.polls.has_peers()
-            && claims.any(|claim| claim.terms.needs_quorum() && claim.terms.fence.is_some())
+    /// Returns what remains of the claims that need a majority when this node leaves.
+    pub(super) fn legacy(&self) -> Legacy {
+        let is_held =
+            |claim: &LocalClaim| claim.terms.needs_quorum() && claim.terms.fence.is_some();
+        match (self.claims.values().any(is_held), self.polls.has_peers()) {
+            (false, _) => Legacy::Work(Work::NONE),
+            (true, true) => Legacy::Work(Work::CLAIMS),
+            (true, false) => Legacy::OnDisk,
+        }
     }
 
     /// Returns a version that changes whenever the result of [`tickets_to_store`](Self::tickets_to_store) changes.

@@ -26,6 +26,7 @@ use super::wire::{ClaimQuery, ReleaseQuery, ReleaseReply, Run};
 use crate::core::clock::Clock;
 use crate::core::routing::inbox_locations::is_inbox;
 use crate::features::quorum::lessees::Work;
+use crate::features::quorum::participant::Legacy;
 use crate::features::quorum::service::Quorum;
 
 /// The fencing number of a holder, none for a standby, or why the claim has ended.
@@ -308,8 +309,8 @@ impl Claims {
         self.step(|state| state.arbiter.note_answer(node));
     }
 
-    pub(crate) fn leaves_holders(&self) -> bool {
-        self.step(|state| state.arbiter.leaves_holders())
+    pub(crate) fn legacy(&self) -> Legacy {
+        self.step(|state| state.arbiter.legacy())
     }
 
     pub(crate) fn receive(&self, asker: Run, query: ClaimQuery, answering: Answering) {

@@ -128,7 +128,7 @@ impl Lease {
             return Ok(());
         }
         let is_covered = self.terms.work.includes(applicant.work());
-        if !is_covered || !self.is_on_record(now) {
+        if !is_covered || !self.is_on_record(|confirmation| confirmation.is_fresh(now)) {
             return Err(Obstacle::NoMajority);
         }
         // The voters are witnesses of this node's work only because the feature tells each of them.
@@ -187,16 +187,18 @@ impl Lease {
         })
     }
 
+    /// Whether a majority confirms the lease, but too few of them can store it, and other voters are missing.
+    pub(super) fn lacks_disks(&self) -> bool {
+        self.has_majority(|_| true) && !self.is_on_record(|_| true)
+    }
+
     /// Whether every majority knows of this node's lease, even if some of its voters restart. If too many disks are
-    /// sick for that, it is enough that all voters know of it.
-    fn is_on_record(&self, now: Instant) -> bool {
-        let fresh = self
-            .confirmations
-            .values()
-            .filter(|confirmation| confirmation.is_fresh(now));
-        let roll = self.terms.roll.as_ref();
-        self.has_majority(|confirmation| confirmation.is_fresh(now) && confirmation.is_stored)
-            || roll.is_some_and(|roll| fresh.count() == roll.voters.len())
+    /// sick for that, it is enough that this node reaches the nodes of all voters, and so tells each of them.
+    fn is_on_record(&self, is_counted: impl Fn(&Confirmation) -> bool) -> bool {
+        let mut voters = self.terms.roll.iter().flat_map(|roll| &roll.voters);
+        let is_reached = |node: &NodeId| self.terms.nodes.iter().any(|run| run.0 == *node);
+        self.has_majority(|confirmation| is_counted(confirmation) && confirmation.is_stored)
+            || self.has_majority(&is_counted) && voters.all(|voter| is_reached(&voter.node))
     }
 
     fn has_majority(&self, is_counted: impl Fn(&Confirmation) -> bool) -> bool {

@@ -40,6 +40,17 @@ pub(crate) struct Participant {
     /// Whether the node has looked for its cluster, and has reached most of its seeds.
     pub(crate) has_searched: bool,
     pub(crate) is_leaving: bool,
+    /// Whether this node must not pass the roll on, because the next voters would not know of its work.
+    keeps_roll: bool,
+}
+
+/// The exclusive work that may go on after its node has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Legacy {
+    /// The peers know this work.
+    Work(Work),
+    /// The node has no peers, and stores the work for its own next run.
+    OnDisk,
 }
 
 /// A node's place among the voters, as far as its settings decide that.
@@ -78,6 +89,7 @@ impl Participant {
             announces: true,
             has_searched: false,
             is_leaving: false,
+            keeps_roll: false,
             run,
             nonce,
             role,
@@ -111,11 +123,15 @@ impl Participant {
         self.renewals.want(work, until);
     }
 
-    /// Gives up the vote and the lease. `work` is what may go on without this node.
-    pub(crate) fn leave(&mut self, work: Work, now: Instant) {
+    /// Gives up the vote and the lease.
+    pub(crate) fn leave(&mut self, legacy: Legacy, now: Instant) {
         self.is_leaving = true;
+        self.keeps_roll = legacy == Legacy::OnDisk;
         self.peers.note_departure(now);
-        self.renewals.retire(work);
+        self.renewals.retire(match legacy {
+            Legacy::Work(work) => work,
+            Legacy::OnDisk => Work::NONE,
+        });
     }
 
     /// Whether a node that is leaving has nothing more to wait for.
@@ -125,7 +141,7 @@ impl Participant {
                 && self.peers.has_majority(roll)
                 && self.peers.profiles().any(|(_, profile)| profile.may_vote)
         });
-        !is_needed && self.renewals.is_idle() && !self.peers.is_greeting()
+        (self.keeps_roll || !is_needed) && self.renewals.is_idle() && !self.peers.is_greeting()
     }
 
     pub(crate) fn has_peer_without_quorum(&self) -> bool {
@@ -148,7 +164,9 @@ impl Participant {
         }
         let roll = self.vote.roll_id().filter(|_| self.announces);
         let mut requests = self.peers.greetings(roll, now);
-        requests.extend(self.changes.step(&self.vote, &self.peers, self.nonce, now));
+        if !self.keeps_roll {
+            requests.extend(self.changes.step(&self.vote, &self.peers, self.nonce, now));
+        }
         requests.extend(self.renewals.step(&self.vote, &self.peers, now));
         let question = |(run, request): (Run, Request)| {
             let sender = self.introduce(self.peers.roll_of(&run), now);
@@ -250,7 +268,8 @@ impl Participant {
         });
         Voters {
             voters: voters.collect(),
-            has_majority: roll.is_some_and(|roll| self.peers.has_majority(roll)),
+            has_majority: roll.is_some_and(|roll| self.peers.has_majority(roll))
+                && !self.lease().lacks_disks(),
         }
     }
 

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::lease::Lease;
 use super::lessees::{Run, Work};
 use super::listing::{VoterInfo, Voters};
+use super::participant::Legacy;
 use super::wire::QuorumQuestion;
 
 #[derive(Debug)]
@@ -34,7 +35,7 @@ pub(crate) struct Inputs(pub(super) mpsc::UnboundedReceiver<Input>);
 pub(super) enum Input {
     Question(Run, Box<QuorumQuestion>, Answering),
     GiveUpMissing(oneshot::Sender<()>),
-    Leave(Work, oneshot::Sender<()>),
+    Leave(Legacy, oneshot::Sender<()>),
 }
 
 impl Quorum {
@@ -99,9 +100,9 @@ impl Quorum {
         self.ask_task(Input::GiveUpMissing).await;
     }
 
-    /// Gives up this node's vote and its lease, and waits until the voters know. `work` is what may go on without it.
-    pub(crate) async fn leave(&self, work: Work) {
-        self.ask_task(|done| Input::Leave(work, done)).await;
+    /// Gives up this node's vote and its lease, and waits until the voters know.
+    pub(crate) async fn leave(&self, legacy: Legacy) {
+        self.ask_task(|done| Input::Leave(legacy, done)).await;
     }
 
     async fn ask_task(&self, input: impl FnOnce(oneshot::Sender<()>) -> Input) {

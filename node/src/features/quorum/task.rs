@@ -166,8 +166,8 @@ impl State {
                 self.participant.give_up_missing(Instant::now());
                 self.waiting.push(done);
             }
-            Input::Leave(work, done) => {
-                self.participant.leave(work, Instant::now());
+            Input::Leave(legacy, done) => {
+                self.participant.leave(legacy, Instant::now());
                 self.waiting.push(done);
             }
         }
