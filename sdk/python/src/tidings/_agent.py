@@ -199,8 +199,9 @@ class Agent:
         data = encode(payload)
         headers = with_trace(headers)
         block = b""
-        if headers or keep or to is not None:
-            time = None if not keep else "true" if keep is True else duration(keep)
+        is_kept = keep is not False and keep is not None
+        if headers or is_kept or to is not None:
+            time = None if not is_kept else "true" if keep is True else duration(keep)
             block = encode_headers(headers, {"Tidings-Keep": time, **_audience(to)})
         if confirm and connection.has_inbox:
             receipt, _ = await connection.request(
@@ -420,6 +421,8 @@ class Agent:
         """
         if tied_to is not None and name is not None:
             raise InvalidError("a schedule cannot be tied to a job")
+        if isinstance(serial, bool):
+            raise InvalidError(f"`serial` takes a text, an integer or a UUID, not {serial}")
         handler = None if name else current_handler()
         options = {
             "Tidings-Parent": tied_to or (handler.job_id if handler else None),

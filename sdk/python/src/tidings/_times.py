@@ -18,7 +18,16 @@ def due_time(at: datetime | str | None, zone: str | None) -> str | None:
         return at
     if not isinstance(at, datetime):
         raise InvalidError(f"`at` takes a datetime or a text, not {at!r}; for a delay, use `after`")
-    return (at if zone and at.tzinfo is None else at.astimezone(UTC)).isoformat()
+    if zone and at.tzinfo is None:
+        if not at.fold:
+            return at.isoformat()
+        # Text without an offset cannot tell the node that the repetition of an hour is meant.
+        try:
+            at = at.replace(tzinfo=zoneinfo.ZoneInfo(zone))
+        except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError) as error:
+            raise InvalidError(f"`at` has fold=1, but Python does not know the zone {zone!r}: set tzinfo") from error
+    # `astimezone` can be an hour early for a local time that the clocks skip.
+    return datetime.fromtimestamp(at.timestamp(), UTC).isoformat()
 
 
 def default_zone(at: datetime | str | None, cron: str | None) -> str | None:
