@@ -160,14 +160,15 @@ class Copy {
     void this.#inTurn(async () => {
       for (let piece; (piece = PIECE.exec(this.#unwritten)?.[0]);) {
         this.#unwritten = this.#unwritten.slice(piece.length);
-        await this.#writer.write(piece);
+        // The SDK refuses half a surrogate pair, which the response to the first reader replaces as well.
+        await this.#writer.write(piece.toWellFormed());
       }
     });
   }
 
   finish(): Promise<void> {
     return this.#inTurn(async () => {
-      if (this.#unwritten) await this.#writer.write(this.#unwritten);
+      if (this.#unwritten) await this.#writer.write(this.#unwritten.toWellFormed());
       await this.#writer.finish();
     });
   }

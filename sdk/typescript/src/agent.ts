@@ -49,6 +49,30 @@ import {
 } from "./jobs.js";
 import { getKept } from "./kept.js";
 import { Message } from "./message.js";
+import {
+  askAllOptions,
+  askOptions,
+  assuredOptions,
+  callOptions,
+  changeJobsOptions,
+  claimOptions,
+  connectOptions,
+  findStreamOptions,
+  followNamedOptions,
+  followOptions,
+  historyOptions,
+  jobsOptions,
+  joinOptions,
+  keepHistoryOptions,
+  membersOptions,
+  publishOptions,
+  runOptions,
+  stopStreamOptions,
+  streamOptions,
+  submitOptions,
+  watchOptions,
+  workerOptions,
+} from "./options.js";
 import { parseReceipt, type Receipt } from "./receipts.js";
 import { runUntilSignal, type RunOptions } from "./shutdown.js";
 import {
@@ -84,6 +108,7 @@ export interface PublishOptions extends AskOptions {
 /** Connects to a node, and without `wait` fails at once if none answers. Afterwards the agent reconnects by itself. */
 export async function connect(options: ConnectOptions = {}): Promise<Agent> {
   if (typeof options !== "object") throw invalid('connect takes options, such as { servers: "n1", name: "planner" }');
+  options = connectOptions(options);
   // The callbacks of a socket inherit the context in which it was opened.
   return new Agent(await untraced(() => persist(() => Connection.open(options), options)), options.name);
 }
@@ -133,33 +158,33 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Subscribes to a topic or pattern, and returns when every node knows the new member and its metadata. */
-  join(topic: string, options: JoinOptions = {}): Promise<Subscription> {
-    return Subscription.join(this.#connection, this.#barrier, topic, options);
+  async join(topic: string, options: JoinOptions = {}): Promise<Subscription> {
+    return Subscription.join(this.#connection, this.#barrier, topic, joinOptions(options));
   }
 
   /** Lists the other agents' subscriptions that overlap a topic or pattern. */
-  members(topic: string, options: MembersOptions = {}): Promise<Member[]> {
-    return this.#directory.members(topic, options);
+  async members(topic: string, options: MembersOptions = {}): Promise<Member[]> {
+    return this.#directory.members(topic, membersOptions(options));
   }
 
   /** Lists the agents of all nodes. */
-  agents(options: CallOptions = {}): Promise<Listing<AgentInfo>> {
-    return this.#directory.agents(options);
+  async agents(options: CallOptions = {}): Promise<Listing<AgentInfo>> {
+    return this.#directory.agents(callOptions(options));
   }
 
   /** Follows the members of a topic or pattern. Returns when the watch has the present ones. */
-  watch(topic: string, options: WatchOptions = {}): Promise<Watch> {
-    return Watch.start(this.#connection, topic, options);
+  async watch(topic: string, options: WatchOptions = {}): Promise<Watch> {
+    return Watch.start(this.#connection, topic, watchOptions(options));
   }
 
   /** Waits until the agent is the only holder of a topic. Release the claim, for example with `await using`. */
-  claim(topic: string, options: ClaimOptions = {}): Promise<Claim> {
-    return this.#claims.take(topic, options);
+  async claim(topic: string, options: ClaimOptions = {}): Promise<Claim> {
+    return this.#claims.take(topic, claimOptions(options));
   }
 
   /** Lists the claimed topics with their holders and standbys. */
-  claims(pattern?: string, options: CallOptions = {}): Promise<ClaimInfo[]> {
-    return this.#directory.claims(pattern, options);
+  async claims(pattern?: string, options: CallOptions = {}): Promise<ClaimInfo[]> {
+    return this.#directory.claims(pattern, callOptions(options));
   }
 
   /** Publishes without waiting for the node. The next `flush` or `close` raises a refusal. */
@@ -175,53 +200,55 @@ export class Agent implements AsyncDisposable {
     payload?: unknown,
     options: PublishOptions & { confirm?: boolean } = {},
   ): Promise<Receipt | undefined> | void {
-    if (options.confirm === false) return this.#connection.post(checked(topic), encode(payload), headersFor(options));
-    return this.#publishConfirmed(topic, payload, options);
+    if (options?.confirm !== false) return this.#publishConfirmed(topic, payload, options);
+    this.#connection.post(checked(topic), encode(payload), headersFor(publishOptions(options)));
   }
 
   /** Returns the kept message of a topic, or `undefined` if it has none. */
-  get(topic: string, options: CallOptions = {}): Promise<Message | undefined> {
-    return getKept(this.#connection, topic, options);
+  async get(topic: string, options: CallOptions = {}): Promise<Message | undefined> {
+    return getKept(this.#connection, topic, callOptions(options));
   }
 
   /** Removes the kept message of a topic. */
   async clearKept(topic: string, options: CallOptions = {}): Promise<void> {
-    await this.publish(topic, "", { ...options, headers: { "Tidings-Keep": "clear" } });
+    await this.publish(topic, "", { ...callOptions(options), headers: { "Tidings-Keep": "clear" } });
   }
 
   /** Reads the history of a topic or pattern without subscribing. A gap is also reported to `onGap`. */
-  history(topic: string, options: HistoryOptions = {}): Promise<History> {
-    return readHistory(this.#connection, topic, options);
+  async history(topic: string, options: HistoryOptions = {}): Promise<History> {
+    return readHistory(this.#connection, topic, historyOptions(options));
   }
 
   /** Gives the topics of a pattern a history, or changes how much they keep. */
-  keepHistory(pattern: string, options: KeepHistoryOptions = {}): Promise<HistoryChange> {
+  async keepHistory(pattern: string, options: KeepHistoryOptions = {}): Promise<HistoryChange> {
+    options = keepHistoryOptions(options);
     const retention = { last: options.last, time: duration(options.time) };
     return changeHistory(this.#connection, "keep", pattern, options, retention);
   }
 
   /** Removes the messages that these topics have had so far. The rules stay. */
-  clearHistory(pattern: string, options: CallOptions = {}): Promise<HistoryChange> {
-    return changeHistory(this.#connection, "clear", pattern, options);
+  async clearHistory(pattern: string, options: CallOptions = {}): Promise<HistoryChange> {
+    return changeHistory(this.#connection, "clear", pattern, callOptions(options));
   }
 
   /** Removes the rule with exactly this pattern, and the messages that no other rule covers. */
-  dropHistory(pattern: string, options: CallOptions = {}): Promise<HistoryChange> {
-    return changeHistory(this.#connection, "drop", pattern, options);
+  async dropHistory(pattern: string, options: CallOptions = {}): Promise<HistoryChange> {
+    return changeHistory(this.#connection, "drop", pattern, callOptions(options));
   }
 
   /** Lists the patterns whose topics have a history. */
-  historyRules(options: CallOptions = {}): Promise<HistoryRule[]> {
-    return listRules(this.#connection, options);
+  async historyRules(options: CallOptions = {}): Promise<HistoryRule[]> {
+    return listRules(this.#connection, callOptions(options));
   }
 
   /** Publishes, and returns the outcome for each member. */
-  publishAssured(topic: string, payload?: unknown, options: AssuredOptions = {}): Promise<Outcomes> {
-    return publishAssured(this.#connection, topic, payload, options);
+  async publishAssured(topic: string, payload?: unknown, options: AssuredOptions = {}): Promise<Outcomes> {
+    return publishAssured(this.#connection, topic, payload, assuredOptions(options));
   }
 
   /** Asks the members of a topic, or one member, and returns the first answer or raises its `ResponderError`. */
   async ask(target: string | Recipient, payload?: unknown, options: AskOptions = {}): Promise<Message> {
+    options = askOptions(options);
     const isMember = typeof target === "object" && target !== null;
     if (isMember && !target.address)
       throw invalid("this member subscribes to a pattern, so name a topic: ask(topic, payload, { to: member })");
@@ -237,13 +264,13 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Asks all members of a topic, and returns as soon as each has answered or left, or when the time has passed. */
-  askAll(topic: string, payload?: unknown, options: AskAllOptions = {}): Promise<Answers> {
-    return askAll(this.#connection, topic, payload, options);
+  async askAll(topic: string, payload?: unknown, options: AskAllOptions = {}): Promise<Answers> {
+    return askAll(this.#connection, topic, payload, askAllOptions(options));
   }
 
   /** Opens a stream for writing. */
-  stream(options: StreamOptions = {}): Promise<StreamWriter> {
-    return StreamWriter.open(this.#connection.requests, this.#detours, options);
+  async stream(options: StreamOptions = {}): Promise<StreamWriter> {
+    return StreamWriter.open(this.#connection.requests, this.#detours, streamOptions(options));
   }
 
   /**
@@ -251,29 +278,30 @@ export class Agent implements AsyncDisposable {
    * chunks raise `MissingChunksError`, unless this call or the agent has an `onGap`.
    */
   follow(id: string, options: FollowOptions = {}): AsyncGenerator<Chunk, void, undefined> {
-    return this.#streamReaders.follow(id, options);
+    return this.#streamReaders.follow(id, followOptions(options));
   }
 
   /** Returns the newest stream with this name, or `undefined` if there is none. */
-  findStream(name: string, options: FindStreamOptions = {}): Promise<FoundStream | undefined> {
-    return findStream(this.#connection.requests, name, options).catch(ignoreUnknown);
+  async findStream(name: string, options: FindStreamOptions = {}): Promise<FoundStream | undefined> {
+    return findStream(this.#connection.requests, name, findStreamOptions(options)).catch(ignoreUnknown);
   }
 
   /** Follows the newest stream with this name. Raises `UnknownTargetError` if there is none. */
   followNamed(name: string, options: FollowNamedOptions = {}): AsyncGenerator<Chunk, void, undefined> {
-    return this.#streamReaders.followNamed(name, options);
+    return this.#streamReaders.followNamed(name, followNamedOptions(options));
   }
 
   /**
    * Stops the stream with this name, so that its writer and readers get `StreamStoppedError`. Returns whether it was
    * still open. After an outage that may be false, because an earlier request of the same call has stopped it.
    */
-  stopStream(name: string, options: StopStreamOptions = {}): Promise<boolean> {
-    return stopStream(this.#connection.requests, name, options);
+  async stopStream(name: string, options: StopStreamOptions = {}): Promise<boolean> {
+    return stopStream(this.#connection.requests, name, stopStreamOptions(options));
   }
 
   /** Submits a job, and returns when it is stored. An interrupted submission is repeated, and stored only once. */
   async submit(topic: string, payload?: unknown, options: SubmitOptions = {}): Promise<SubmittedJob> {
+    options = submitOptions(options);
     const job = await submit(this.#streamReaders, topic, payload, options);
     if (options.tiedTo !== undefined) this.#ties.add(options.tiedTo, job.id);
     return job;
@@ -284,53 +312,54 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Lists the jobs of all nodes. */
-  jobs(pattern?: string, options: JobsOptions = {}): Promise<Listing<JobInfo>> {
-    return listJobs(this.#directory, pattern, options);
+  async jobs(pattern?: string, options: JobsOptions = {}): Promise<Listing<JobInfo>> {
+    return listJobs(this.#directory, pattern, jobsOptions(options));
   }
 
   /** Cancels the jobs of a pattern, by default the waiting and running ones. */
-  cancelJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
-    return changeJobs(this.#connection.requests, "cancel", pattern, options);
+  async cancelJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+    return changeJobs(this.#connection.requests, "cancel", pattern, changeJobsOptions(options));
   }
 
   /** Retries the jobs of a pattern, by default the failed and expired ones. */
-  retryJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
-    return changeJobs(this.#connection.requests, "retry", pattern, options);
+  async retryJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+    return changeJobs(this.#connection.requests, "retry", pattern, changeJobsOptions(options));
   }
 
   /** Deletes the jobs of a pattern, by default the ones that have ended. */
-  deleteJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
-    return changeJobs(this.#connection.requests, "delete", pattern, options);
+  async deleteJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+    return changeJobs(this.#connection.requests, "delete", pattern, changeJobsOptions(options));
   }
 
   /** Calls the handler for each job on the matching topics. Returns when the node has accepted the worker. */
   worker(pattern: string, handler: JobHandler): Promise<Worker>;
   worker(pattern: string, options: WorkerOptions, handler: JobHandler): Promise<Worker>;
-  worker(pattern: string, ...rest: [JobHandler] | [WorkerOptions, JobHandler]): Promise<Worker> {
+  async worker(pattern: string, ...rest: [JobHandler] | [WorkerOptions, JobHandler]): Promise<Worker> {
     const [options, handler] = rest.length === 1 ? [{}, rest[0]] : rest;
-    return Worker.start(this.#connection, this.#runningJobs, pattern, options, handler);
+    return Worker.start(this.#connection, this.#runningJobs, pattern, workerOptions(options), handler);
   }
 
   /** Calls the function for tokens now, and returns when the rights of the new signed token apply. */
-  renewToken(options: CallOptions = {}): Promise<void> {
-    return this.#connection.renewToken(options);
+  async renewToken(options: CallOptions = {}): Promise<void> {
+    return this.#connection.renewToken(callOptions(options));
   }
 
   /** Takes a signed revocation. Ends its user's connections on all nodes, and keeps that user's present tokens out. */
-  revoke(revocation: string, options: CallOptions = {}): Promise<Revocation> {
+  async revoke(revocation: string, options: CallOptions = {}): Promise<Revocation> {
     const { requests } = this.#connection;
-    return requests.repeat("the revocation", options, (signal) =>
+    return requests.repeat("the revocation", callOptions(options), (signal) =>
       requests.call("$TIDINGS.revoke", revocation, { signal }),
     );
   }
 
   /** Returns when the node has taken all messages. Raises the first refusal or possible loss of an unconfirmed one. */
-  flush(options: CallOptions = {}): Promise<void> {
-    return this.#connection.flush(options);
+  async flush(options: CallOptions = {}): Promise<void> {
+    return this.#connection.flush(callOptions(options));
   }
 
   /** Gives running jobs back, flushes, and ends the connection with all its memberships, even after a timeout. */
-  close(options: CallOptions = {}): Promise<void> {
+  async close(options: CallOptions = {}): Promise<void> {
+    options = callOptions(options);
     this.#runningJobs.excuseCaller();
     return this.#connection.close(options);
   }
@@ -346,8 +375,8 @@ export class Agent implements AsyncDisposable {
    * the grace period, and returns. The agent closes once the program has released its claims, or after `stopTimeout`.
    * Unless the program listens for that signal too, the process then has 3 s to end before it is made to exit.
    */
-  runForever(options: RunOptions = {}): Promise<void> {
-    return runUntilSignal(this, this.#runningJobs, this.#claims, options);
+  async runForever(options: RunOptions = {}): Promise<void> {
+    return runUntilSignal(this, this.#runningJobs, this.#claims, runOptions(options));
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -355,6 +384,7 @@ export class Agent implements AsyncDisposable {
   }
 
   async #publishConfirmed(topic: string, payload: unknown, options: PublishOptions): Promise<Receipt | undefined> {
+    options = publishOptions(options);
     const request = { timeout: options.timeout, signal: options.signal, headers: headersFor(options) };
     const { requests } = this.#connection;
     const data = encode(payload);

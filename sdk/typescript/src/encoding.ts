@@ -12,6 +12,8 @@ const PLAIN_DEPTH_MAX = 32;
 /** As a whole payload, these views are bytes. Other typed arrays are lists of numbers. */
 const BYTE_VIEWS = ["Uint8Array", "Uint8ClampedArray", "DataView"];
 
+const strictDecoder = new TextDecoder("utf-8", { fatal: true });
+
 /** The parts of `JSON` that work with the text of a number. TypeScript does not declare them yet. */
 const exactJson = JSON as unknown as {
   rawJSON(text: string): object;
@@ -20,7 +22,8 @@ const exactJson = JSON as unknown as {
 
 /** Bytes and text are sent as they are, `undefined` as an empty payload, and any other value as JSON. */
 export function encode(payload: unknown): Encoded {
-  if (typeof payload === "string" || payload instanceof Uint8Array) return payload;
+  if (typeof payload === "string") return wellFormed(payload);
+  if (payload instanceof Uint8Array) return payload;
   if (payload === undefined) return "";
   if (isAnyArrayBuffer(payload)) return new Uint8Array(payload);
   if (ArrayBuffer.isView(payload) && BYTE_VIEWS.includes(tagOf(payload)))
@@ -37,8 +40,13 @@ export class ChunkEncoder {
     const text = this.#half + chunk;
     const last = text.slice(-1);
     this.#half = /[\uD800-\uDBFF]/.test(last) ? last : "";
-    return this.#half ? text.slice(0, -1) : text;
+    return wellFormed(this.#half ? text.slice(0, -1) : text);
   }
+}
+
+function wellFormed(text: string): string {
+  if (text.isWellFormed()) return text;
+  throw invalid("the payload has half a surrogate pair, which UTF-8 cannot encode; replace it with toWellFormed()");
 }
 
 export function toJson(payload: unknown): string {
@@ -50,6 +58,11 @@ export function toJson(payload: unknown): string {
   }
   if (json === undefined) throw invalid("undefined cannot be written as JSON");
   return json;
+}
+
+/** Parses a payload, and fails unless it is UTF-8. */
+export function decodeJson(data: Uint8Array): unknown {
+  return fromJson(strictDecoder.decode(data));
 }
 
 /** Parses JSON. An integer that a number cannot hold exactly becomes a `bigint`. */
@@ -147,6 +160,6 @@ function hasGetters(value: object): boolean {
   return Object.entries(members).some(([name, member]) => member.get && name !== "__proto__");
 }
 
-function tagOf(value: unknown): string {
+export function tagOf(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }

@@ -7,12 +7,13 @@ import { describe, invalid, JobFailedError } from "./errors.js";
 import { currentHandler, waitingFor } from "./handlers.js";
 import { followJob, type JobChunk, type JobFollowOptions, WAIT_MS } from "./job-output.js";
 import { Payload, type Sender, verified } from "./message.js";
+import { callOptions, jobFollowOptions } from "./options.js";
 import type { Requests } from "./requests.js";
 import { randomNumber } from "./runtime.js";
 import type { StreamReaders } from "./streams.js";
 import { traced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
-import { checked, decodeBytes, duration, encodeHeaders, type Headers } from "./wire.js";
+import { checked, decodeBytes, duration, encodeHeaders, type Headers, isGiven } from "./wire.js";
 
 export type JobState = "waiting" | "running" | "done" | "failed" | "cancelled" | "expired";
 
@@ -163,7 +164,7 @@ export class JobHandle {
    * If the whole output has expired, the last chunk `isResult`.
    */
   follow(options: JobFollowOptions = {}): AsyncGenerator<JobChunk, void, undefined> {
-    return followJob(this.#readers, this.id, options);
+    return followJob(this.#readers, this.id, jobFollowOptions(options));
   }
 
   /**
@@ -171,20 +172,20 @@ export class JobHandle {
    * `JobFailedError` unless the job is done.
    */
   async result(options: CallOptions = {}): Promise<Payload> {
-    return waitingFor(this.#requests, this.id, resultOf(this.#requests, this.id, options));
+    return waitingFor(this.#requests, this.id, resultOf(this.#requests, this.id, callOptions(options)));
   }
 
   async info(options: CallOptions = {}): Promise<JobInfo> {
-    return infoOf(await this.#requests.query(`$TIDINGS.job.get.${this.id}`, "", options));
+    return infoOf(await this.#requests.query(`$TIDINGS.job.get.${this.id}`, "", callOptions(options)));
   }
 
   async cancel(options: CallOptions = {}): Promise<JobInfo> {
-    return infoOf(await this.#requests.call(`$TIDINGS.job.cancel.${this.id}`, "", options));
+    return infoOf(await this.#requests.call(`$TIDINGS.job.cancel.${this.id}`, "", callOptions(options)));
   }
 
   /** Starts a job again that has failed, expired or been cancelled. */
   async retry(options: CallOptions = {}): Promise<JobInfo> {
-    return infoOf(await this.#requests.call(`$TIDINGS.job.retry.${this.id}`, "", options));
+    return infoOf(await this.#requests.call(`$TIDINGS.job.retry.${this.id}`, "", callOptions(options)));
   }
 
   /**
@@ -192,12 +193,12 @@ export class JobHandle {
    * cancels the delay that follows its attempt. Raises `JobStateError` if the job has ended.
    */
   async runNow(options: CallOptions = {}): Promise<JobInfo> {
-    return infoOf(await this.#requests.call(`$TIDINGS.job.run.${this.id}`, "", options));
+    return infoOf(await this.#requests.call(`$TIDINGS.job.run.${this.id}`, "", callOptions(options)));
   }
 
   /** Removes a job or a schedule in any state, and returns its last description. */
   async delete(options: CallOptions = {}): Promise<JobInfo> {
-    return infoOf(await this.#requests.call(`$TIDINGS.job.delete.${this.id}`, "", options));
+    return infoOf(await this.#requests.call(`$TIDINGS.job.delete.${this.id}`, "", callOptions(options)));
   }
 }
 
@@ -259,7 +260,9 @@ export async function submit(
   // The runs of a schedule would extend one trace for ever.
   const given = options.name === undefined ? traced(options.headers) : options.headers;
   // A key or the name of a schedule makes it safe to repeat the submission.
-  const hasKey = options.key !== undefined || Object.keys(given ?? {}).some((name) => /^tidings-key$/i.test(name));
+  const hasKey =
+    options.key !== undefined ||
+    Object.entries(given ?? {}).some(([name, value]) => /^tidings-key$/i.test(name) && isGiven(value));
   const needsKey = !hasKey && options.name === undefined;
   const instructions = {
     "Tidings-Parent": options.name === undefined ? (tiedTo ?? currentHandler()?.job.id) : undefined,
@@ -304,11 +307,8 @@ export async function changeJobs(
   requests: Requests,
   action: "cancel" | "retry" | "delete",
   pattern: string,
-  { state, dryRun, keepSchedules = true, timeout, signal, ...others }: ChangeJobsOptions,
+  { state, dryRun, keepSchedules = true, timeout, signal }: ChangeJobsOptions,
 ): Promise<JobChanges> {
-  // A misspelt `dryRun` or `state` would destroy jobs.
-  const [unknown] = Object.keys(others);
-  if (unknown) throw invalid(`${unknown} is not an option: use state, dryRun, keepSchedules, timeout or signal`);
   // The wait for a connection keeps its usual time limit.
   await requests.ping({ timeout, signal });
   const request = JSON.stringify({ action, pattern, state, dry_run: dryRun, keep_schedules: keepSchedules });

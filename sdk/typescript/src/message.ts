@@ -2,8 +2,9 @@
 
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
-import { encode, fromJson } from "./encoding.js";
+import { decodeJson, encode } from "./encoding.js";
 import { describe, DisconnectedError, invalid, ResponderError, TooLargeError, warn } from "./errors.js";
+import { callOptions, replyOptions } from "./options.js";
 import { headersOf } from "./requests.js";
 import { parse, type StandardSchema } from "./schemas.js";
 import { inTraceOf, traced } from "./tracing.js";
@@ -45,7 +46,7 @@ export abstract class Payload {
   /** Parses the content. An integer beyond 53 bits becomes a `bigint`. Nothing checks that it has the type `T`. */
   json<T = unknown>(): T {
     try {
-      return fromJson(this.text()) as T;
+      return decodeJson(this.data) as T;
     } catch (cause) {
       throw invalid(`the payload is not JSON: ${describe(cause)}`, { cause });
     }
@@ -56,7 +57,7 @@ export abstract class Payload {
    * and leaves the handler, the job fails without further attempts.
    */
   parse<T>(schema: StandardSchema<T>): Promise<T> {
-    return parse(this.text(), schema);
+    return parse(this.data, schema);
   }
 
   toString(): string {
@@ -170,10 +171,8 @@ export class Message extends Envelope {
   }
 
   /** Answers a question, which also acknowledges it. Raises `InvalidError` unless the message `expectsReply`. */
-  async reply(
-    payload?: unknown,
-    { headers: record, confirm = true, timeout, signal }: ReplyOptions = {},
-  ): Promise<void> {
+  async reply(payload?: unknown, options: ReplyOptions = {}): Promise<void> {
+    const { headers: record, confirm = true, timeout, signal } = replyOptions(options);
     const connection = this.#connection;
     const topic = this.received.reply ?? "";
     const isAck = topic.startsWith(ACK_PREFIX);
@@ -191,9 +190,9 @@ export class Message extends Envelope {
     const isFirst = !this.#isAnswered;
     this.#isAnswered = true;
     try {
-      const options = { timeout, signal, headers, isImmediate: isCurrent };
-      if (confirm && isFirst) await connection.sendConfirmed(topic, data, options);
-      else if (confirm) await connection.sendConfirmedInTurn(topic, data, { ...options, isImmediate: false });
+      const request = { timeout, signal, headers, isImmediate: isCurrent };
+      if (confirm && isFirst) await connection.sendConfirmed(topic, data, request);
+      else if (confirm) await connection.sendConfirmedInTurn(topic, data, { ...request, isImmediate: false });
       else if (isCurrent) connection.link.post(topic, data, headers);
       else connection.post(topic, data, headers);
     } catch (error) {
@@ -205,7 +204,8 @@ export class Message extends Envelope {
   }
 
   /** Acknowledges an assured message. Does nothing if the publisher does not wait for that. */
-  async ack({ timeout, signal }: CallOptions = {}): Promise<void> {
+  async ack(options: CallOptions = {}): Promise<void> {
+    const { timeout, signal } = callOptions(options);
     if (this.received.reply?.startsWith(ACK_PREFIX) && !this.#isAnswered)
       await this.reply(undefined, { timeout, signal });
   }

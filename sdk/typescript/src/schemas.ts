@@ -1,6 +1,6 @@
 /** Reads payloads with the schemas of any library that follows Standard Schema, such as Zod, Valibot and ArkType. */
 
-import { fromJson } from "./encoding.js";
+import { decodeJson } from "./encoding.js";
 import { invalid, InvalidPayloadError } from "./errors.js";
 
 const ISSUES_MAX = 10;
@@ -17,11 +17,11 @@ export interface StandardSchema<T = unknown> {
   readonly "~standard": { readonly validate: (value: unknown) => Result<T> | Promise<Result<T>> };
 }
 
-export async function parse<T>(text: string, schema: StandardSchema<T>): Promise<T> {
+export async function parse<T>(data: Uint8Array, schema: StandardSchema<T>): Promise<T> {
   if (!schema?.["~standard"]) throw invalid("parse needs a Standard Schema, such as one of Zod or Valibot");
   let value: unknown;
   try {
-    value = fromJson(text);
+    value = decodeJson(data);
   } catch (cause) {
     throw new InvalidPayloadError("invalid", "the payload is not JSON", { cause });
   }

@@ -7,6 +7,7 @@ import { ChunkEncoder, encode, type Encoded } from "./encoding.js";
 import * as errors from "./errors.js";
 import { describe, invalid, StreamFailedError, TidingsError } from "./errors.js";
 import type { Observer } from "./link.js";
+import { callOptions } from "./options.js";
 import { parseAnswer, type Requests } from "./requests.js";
 import { waitForName } from "./stream-names.js";
 import { abortable, type CallOptions, Turns } from "./waiting.js";
@@ -108,6 +109,7 @@ export class StreamWriter implements AsyncDisposable {
 
   /** Adds a chunk, and returns when the node has it. */
   async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
+    options = callOptions(options);
     const data = this.#encoder.encode(chunk);
     await this.#inTurn(options, (options) => this.#request("push", data, options));
   }
@@ -117,6 +119,7 @@ export class StreamWriter implements AsyncDisposable {
    * If the source throws, the stream fails. A timeout applies to each chunk.
    */
   async writeAll(source: AsyncIterable<unknown> | Iterable<unknown>, options: CallOptions = {}): Promise<void> {
+    options = callOptions(options);
     try {
       for await (const chunk of source) await this.write(chunk, options);
     } catch (error) {
@@ -128,14 +131,15 @@ export class StreamWriter implements AsyncDisposable {
     await this.finish(options);
   }
 
-  finish(options: CallOptions = {}): Promise<void> {
+  async finish(options: CallOptions = {}): Promise<void> {
+    options = callOptions(options);
     return this.#inTurn(options, (options) => this.#end("finish", "", options));
   }
 
   /** Ends the stream so that its readers get a `StreamFailedError` with this reason. */
   async fail(reason: unknown, options: CallOptions = {}): Promise<void> {
     try {
-      await this.#end("fail", describe(reason).slice(0, 2_000), options);
+      await this.#end("fail", describe(reason).slice(0, 2_000), callOptions(options));
     } catch (error) {
       if (!this.#verdict) throw error;
     }

@@ -36,6 +36,22 @@ export function decodeBytes(bytes: JobBytes): Uint8Array {
   return typeof bytes === "string" ? bytesOf(bytes) : fromBase64(bytes.base64);
 }
 
+export function isGiven(value: unknown): boolean {
+  return value !== undefined && value !== null;
+}
+
+/** Refuses a value that loses its meaning as text. All objects, for example, would become the same key. */
+export function checkText(value: unknown, kind: "option" | "header", name: string): void {
+  if (typeof value === "string") {
+    if (!value.isWellFormed()) throw invalid(`the ${kind} ${name} has half a surrogate pair`);
+  } else if (typeof value === "number") {
+    if (!(Math.abs(value) <= Number.MAX_SAFE_INTEGER))
+      throw invalid(`the ${kind} ${name} is ${value}, which is not an exact number; pass text instead`);
+  } else if (typeof value !== "bigint") {
+    throw invalid(`the ${kind} ${name} cannot be a value of type ${typeof value}; convert it to text`);
+  }
+}
+
 /** Combines the user's headers with instructions to the node, and leaves out those without a value. */
 export function encodeHeaders(
   ...groups: (Record<string, string | number | undefined> | undefined)[]
@@ -43,7 +59,8 @@ export function encodeHeaders(
   let encoded: MsgHdrs | undefined;
   for (const group of groups) {
     for (const name in group) {
-      if (group[name] === undefined) continue;
+      if (!isGiven(group[name])) continue;
+      checkText(group[name], "header", name);
       const value = String(group[name]);
       if (!/^[!-9;-~]+$/.test(name)) throw invalid(`${JSON.stringify(name)} is not a valid header name`);
       if (/[\r\n]/.test(value)) throw invalid(`the value of the header ${name} has a line break`);

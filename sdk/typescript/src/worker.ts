@@ -9,7 +9,8 @@ import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js
 import { currentHandler, Slots } from "./handlers.js";
 import type { Observer } from "./link.js";
 import { Envelope } from "./message.js";
-import { bytesOf, inspect, nextTurn } from "./runtime.js";
+import { callOptions } from "./options.js";
+import { bytesOf, inspect, nextTurn, types } from "./runtime.js";
 import type { StandardSchema } from "./schemas.js";
 import type { Ties } from "./ties.js";
 import { inTraceOf } from "./tracing.js";
@@ -136,6 +137,7 @@ export class Job extends Envelope {
 
   /** Adds a chunk to the output of this attempt, which others can `follow`. The job's deadline begins again. */
   async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
+    options = callOptions(options);
     const { link, requests, resumptions } = this.#connection;
     this.signal.throwIfAborted();
     options.signal?.throwIfAborted();
@@ -412,6 +414,8 @@ export class RunningJobs implements Observer {
 /** Fails the whole job if the result cannot be sent, because further attempts would only repeat the work. */
 function answerResult(job: Job, result: unknown): void {
   try {
+    if (result instanceof Error || types.isNativeError(result))
+      throw invalid(`the handler has returned an error instead of throwing it: ${describe(result)}`);
     job.answer("", encode(result));
   } catch (error) {
     const problem = `the result cannot be sent: ${describe(error)}`;
@@ -525,8 +529,8 @@ export class Worker implements AsyncDisposable {
   }
 
   /** Takes no more jobs, and returns when the running ones have ended. A handler must therefore not wait for it. */
-  stop(options: CallOptions = {}): Promise<void> {
-    return limited(this.#stop(), options, `the worker for ${this.#pattern}`);
+  async stop(options: CallOptions = {}): Promise<void> {
+    return limited(this.#stop(), callOptions(options), `the worker for ${this.#pattern}`);
   }
 
   async #stop(): Promise<void> {

@@ -1,0 +1,214 @@
+/** Reads the options of public calls, so that none is ignored or changes its meaning. */
+
+import type { AskOptions, PublishOptions } from "./agent.js";
+import type { AskAllOptions, AssuredOptions } from "./assured.js";
+import type { ClaimOptions } from "./claims.js";
+import type { ConnectOptions } from "./dial.js";
+import type { MembersOptions } from "./directory.js";
+import { tagOf } from "./encoding.js";
+import { invalid } from "./errors.js";
+import type { HistoryOptions, KeepHistoryOptions } from "./history.js";
+import type { JobFollowOptions } from "./job-output.js";
+import type { ChangeJobsOptions, JobsOptions, SubmitOptions } from "./jobs.js";
+import type { ReplyOptions } from "./message.js";
+import { inspect } from "./runtime.js";
+import type { RunOptions } from "./shutdown.js";
+import type { FindStreamOptions, StopStreamOptions } from "./stream-names.js";
+import type { StreamOptions } from "./stream-writer.js";
+import type { FollowNamedOptions, FollowOptions } from "./streams.js";
+import type { JoinOptions } from "./subscription.js";
+import type { CallOptions } from "./waiting.js";
+import type { WatchOptions } from "./watch.js";
+import { checkText } from "./wire.js";
+import type { WorkerOptions } from "./worker.js";
+
+/** Returns the value to use for an option that is given, or refuses it. */
+type Reader = (value: unknown, name: string) => unknown;
+
+/** The type checker demands a reader for each option of `T`, and allows no others. */
+type Readers<T> = Record<keyof T, Reader>;
+
+/** Returns a function that refuses unknown options, and leaves out those that are `null`. */
+function optionsWith<T extends object>(readers: Readers<T>): (given: T | undefined) => T {
+  const known = new Map<string, Reader>(Object.entries(readers));
+  return (given) => {
+    if (given === undefined || given === null) return {} as T;
+    const tag = tagOf(given);
+    // A controller has the shape of options with a signal.
+    if (tag === "AbortController") given = { signal: (given as CallOptions).signal } as T;
+    else if (tag !== "Object")
+      throw invalid(`the options must be an object with fields such as ${listOf(known)}, not of type ${tag}`);
+    // Most calls need no copy, which matters for those that are made for each message.
+    let options = given;
+    for (const name in given) {
+      const read = known.get(name);
+      if (!read) throw invalid(`${name} is not an option: use ${listOf(known)}`);
+      const value = given[name];
+      // For the NATS client, `tls: null` turns TLS off.
+      if (value === undefined || (value === null && name === "tls")) continue;
+      const used = value === null ? undefined : read(value, name);
+      if (used !== value) options = { ...options, [name]: used };
+    }
+    return options;
+  };
+}
+
+function listOf(known: Map<string, Reader>): string {
+  return [...known.keys()].join(", ").replace(/, (?=\w+$)/, " or ");
+}
+
+const asGiven: Reader = (value) => value;
+
+const text: Reader = (value, name) => {
+  checkText(value, "option", name);
+  return value;
+};
+
+const milliseconds: Reader = (value, name) => {
+  if (Number.isFinite(value) && (value as number) >= 0) return value;
+  throw invalid(`${inspect(value)} is not a valid number of milliseconds for the option ${name}`);
+};
+
+const flagOrMilliseconds: Reader = (value, name) => (typeof value === "boolean" ? value : milliseconds(value, name));
+
+const dateOrText: Reader = (value, name) => (tagOf(value) === "Date" ? new Date(value as Date) : text(value, name));
+
+const headers: Reader = (value) => {
+  const tag = tagOf(value);
+  if (tag === "Object") return value;
+  if (tag !== "Map" && tag !== "Headers")
+    throw invalid(`the option headers takes an object, a Map or Headers, not a value of type ${tag}`);
+  const record: Record<string, unknown> = Object.create(null);
+  for (const [name, part] of value as Map<unknown, unknown>) {
+    if (typeof name !== "string") throw invalid(`${inspect(name)} is not a valid header name`);
+    if (name in record) throw invalid(`the header ${name} has several values, but only one can be sent`);
+    record[name] = part;
+  }
+  return record;
+};
+
+const CALL: Readers<CallOptions> = { timeout: asGiven, signal: asGiven };
+const ASK: Readers<AskOptions> = { headers, to: asGiven, ...CALL };
+const ASK_ALL: Readers<AskAllOptions> = { headers, minMembers: text, ...CALL };
+const FOLLOW: Readers<FollowOptions> = { offset: asGiven, onGap: asGiven, signal: asGiven };
+const HISTORY: Readers<HistoryOptions> = { since: asGiven, last: asGiven, onGap: asGiven, ...CALL };
+
+export const callOptions = optionsWith<CallOptions>(CALL);
+export const runOptions = optionsWith<RunOptions>({ grace: asGiven });
+
+export const connectOptions = optionsWith<ConnectOptions>({
+  servers: asGiven,
+  name: asGiven,
+  scope: text,
+  token: asGiven,
+  user: asGiven,
+  password: asGiven,
+  tls: asGiven,
+  start: asGiven,
+  wait: asGiven,
+  senders: asGiven,
+  timeout: asGiven,
+  stopTimeout: asGiven,
+  answerOn: asGiven,
+  onGap: asGiven,
+  // The others go to the NATS client.
+  authenticator: asGiven,
+  debug: asGiven,
+  ignoreAuthErrorAbort: asGiven,
+  ignoreClusterUpdates: asGiven,
+  inboxPrefix: asGiven,
+  maxPingOut: asGiven,
+  maxReconnectAttempts: asGiven,
+  noAsyncTraces: asGiven,
+  noEcho: asGiven,
+  noRandomize: asGiven,
+  pedantic: asGiven,
+  pingInterval: asGiven,
+  reconnect: asGiven,
+  reconnectDelayHandler: asGiven,
+  reconnectJitter: asGiven,
+  reconnectJitterTLS: asGiven,
+  reconnectTimeWait: asGiven,
+  reconnectToServer: asGiven,
+  resolve: asGiven,
+  verbose: asGiven,
+  waitOnFirstConnect: asGiven,
+});
+
+export const publishOptions = optionsWith<PublishOptions & { confirm?: boolean }>({
+  keep: flagOrMilliseconds,
+  confirm: asGiven,
+  ...ASK,
+});
+export const askOptions = optionsWith<AskOptions>(ASK);
+export const askAllOptions = optionsWith<AskAllOptions>(ASK_ALL);
+export const assuredOptions = optionsWith<AssuredOptions>({ waitFor: text, ...ASK_ALL });
+export const replyOptions = optionsWith<ReplyOptions>({ headers, confirm: asGiven, ...CALL });
+
+export const joinOptions = optionsWith<JoinOptions>({
+  metadata: asGiven,
+  queue: asGiven,
+  waitForAll: asGiven,
+  backlogMax: asGiven,
+  backlogBytesMax: asGiven,
+  ...HISTORY,
+});
+export const membersOptions = optionsWith<MembersOptions>({ includeSelf: asGiven, ...CALL });
+export const watchOptions = optionsWith<WatchOptions>({ onGap: asGiven, ...CALL });
+export const historyOptions = optionsWith<HistoryOptions>(HISTORY);
+export const keepHistoryOptions = optionsWith<KeepHistoryOptions>({ last: asGiven, time: milliseconds, ...CALL });
+export const claimOptions = optionsWith<ClaimOptions>({
+  ttl: asGiven,
+  minNodes: asGiven,
+  wait: asGiven,
+  waitForAll: asGiven,
+  reason: asGiven,
+  ...CALL,
+});
+
+export const streamOptions = optionsWith<StreamOptions>({
+  name: asGiven,
+  wait: asGiven,
+  once: asGiven,
+  waitForReader: asGiven,
+  ...CALL,
+});
+export const followOptions = optionsWith<FollowOptions>(FOLLOW);
+export const followNamedOptions = optionsWith<FollowNamedOptions>({ wait: asGiven, after: asGiven, ...FOLLOW });
+export const findStreamOptions = optionsWith<FindStreamOptions>({ wait: asGiven, after: asGiven, ...CALL });
+export const stopStreamOptions = optionsWith<StopStreamOptions>({ id: asGiven, ...CALL });
+
+export const submitOptions = optionsWith<SubmitOptions>({
+  headers,
+  key: text,
+  serial: text,
+  copies: text,
+  attempts: text,
+  backoff: milliseconds,
+  ttl: milliseconds,
+  deadline: milliseconds,
+  after: milliseconds,
+  at: dateOrText,
+  name: text,
+  every: milliseconds,
+  cron: text,
+  zone: text,
+  tiedTo: asGiven,
+  ...CALL,
+});
+export const jobsOptions = optionsWith<JobsOptions>({
+  state: asGiven,
+  serial: text,
+  parent: asGiven,
+  payloads: asGiven,
+  limit: asGiven,
+  ...CALL,
+});
+export const changeJobsOptions = optionsWith<ChangeJobsOptions>({
+  state: asGiven,
+  dryRun: asGiven,
+  keepSchedules: asGiven,
+  ...CALL,
+});
+export const jobFollowOptions = optionsWith<JobFollowOptions>({ attempt: asGiven, ...FOLLOW });
+export const workerOptions = optionsWith<WorkerOptions>({ slots: asGiven, replace: asGiven, ...CALL });
