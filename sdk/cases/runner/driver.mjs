@@ -4,7 +4,7 @@ import { existsSync, writeFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
-import { connect, TidingsError } from "tidings";
+import { connect, Reject, TidingsError } from "tidings";
 
 const evaluate = (expression) => new Function("runInNewContext", `return ${expression}`)(runInNewContext);
 
@@ -32,6 +32,13 @@ const operations = {
   async work(agent, topic, directory) {
     await agent.worker(topic, () => waitForFinish(directory).then(() => "the result"));
     await agent.closed();
+  },
+  async keep(agent, topic, time) {
+    await agent.publish(topic, "", { keep: time });
+  },
+  async return_error(agent, topic, jobId, kind) {
+    await agent.worker(topic, () => (kind === "rejection" ? new Reject("no") : new Error("no")));
+    await agent.job(jobId).result();
   },
   async hold(agent, topic, directory) {
     const claim = await agent.claim(topic, { ttl: 3_600_000 });

@@ -47,6 +47,18 @@ async def work(agent, topic, directory):
     await agent.run_forever()
 
 
+async def keep(agent, topic, time):
+    await agent.publish(topic, keep=time)
+
+
+async def return_error(agent, topic, job_id, kind):
+    @agent.worker(topic)
+    async def handle(_job):
+        return tidings.Reject("no") if kind == "rejection" else ValueError("no")
+
+    await agent.job(job_id).result()
+
+
 async def hold(agent, topic, directory):
     async with agent.claim(topic, ttl=3600):
         await wait_for_finish(directory)

@@ -6,7 +6,7 @@ import json
 import re
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 
 import pytest
 from clients import CLIENTS, Failure, read_cases, start_client
@@ -19,7 +19,7 @@ identities = [
     {{ name = "ann", role = "any", token = "sha256:{hashlib.sha256(b"hush/hush").hexdigest()}" }},
     {{ name = "guest", role = "any", anonymous = true }},
 ]
-roles.any = {{ publish = [">"], subscribe = [">"], view = "everything" }}
+roles.any = {{ publish = [">"], subscribe = [">"], work = [">"], view = "everything" }}
 """
 
 
@@ -32,6 +32,9 @@ def for_each(file, applies=lambda client, case: True):
         if applies(client, case)
     ]
     return pytest.mark.parametrize(("client", "case"), pairs, indirect=["client"])
+
+
+with_each_sdk = pytest.mark.parametrize("client", ["python", "typescript"], indirect=True)
 
 
 @pytest.fixture(scope="module")
@@ -124,9 +127,48 @@ def test_duration_is_stored_or_refused(client, case, server, peer, topic):
             client.submit(server, topic, options)
 
 
+@for_each("options", lambda client, case: client in case)
+def test_option_keeps_its_meaning_or_is_refused_by_name(client, case, server, topic):
+    options = {case["option"]: case[client.name]}
+    if "duplicate" in case:
+        client.submit(server, topic, options)
+        assert client.submit(server, topic, options)["duplicate"] == case["duplicate"]
+    else:
+        with pytest.raises(Failure, match=f"(?i){case['option']}"):
+            client.submit(server, topic, options)
+
+
+@with_each_sdk
+def test_message_cannot_be_kept_for_no_time(client, server, topic):
+    with pytest.raises(Failure, match=r"(?i)keep"):
+        client.keep(server, topic, 0)
+
+
+@with_each_sdk
+def test_text_with_half_a_surrogate_pair_is_refused(client, server, topic):
+    with pytest.raises(Failure, match="surrogate"):
+        client.publish(server, topic, client.literal("a\ud83d"), True)
+
+
+@with_each_sdk
+@pytest.mark.parametrize("kind", ["error", "rejection"])
+def test_returned_error_fails_the_job_at_once(client, kind, server, peer, topic):
+    job = peer.submit(topic)
+    with pytest.raises(Failure, match="the result cannot be sent"):
+        client.return_error(server, topic, job.id, kind)
+    assert (job.info().state, job.info().attempt) == ("failed", 1)
+
+
+def last_sunday(year, month):
+    last_day = date(year, month + 1, 1) - timedelta(days=1)
+    return last_day - timedelta(days=last_day.isoweekday() % 7)
+
+
 @for_each("times")
 def test_job_is_due_at_the_time_that_was_meant(client, case, server, peer, topic):
-    case = {field: text.replace("NEXT", str(date.today().year + 1)) for field, text in case.items()}
+    year = date.today().year + 1
+    dates = {"NEXT": year, "SPRING": last_sunday(year, 3), "AUTUMN": last_sunday(year, 10)}
+    case = {field: re.sub("|".join(dates), lambda word: str(dates[word[0]]), text) for field, text in case.items()}
     options = {field: client.literal(case[field]) for field in ("at", "zone", "cron") if field in case}
     options["at"] = case.get(client.name, options["at"])
     if "cron" in case:
