@@ -44,8 +44,8 @@ function optionsWith<T extends object>(readers: Readers<T>): (given: T | undefin
       const read = known.get(name);
       if (!read) throw invalid(`${name} is not an option: use ${listOf(known)}`);
       const value = given[name];
-      // For the NATS client, `tls: null` turns TLS off.
-      if (value === undefined || (value === null && name === "tls")) continue;
+      // For the NATS client, `tls: null` turns TLS off. A message for `to: null` must not go to everybody.
+      if (value === undefined || (value === null && (name === "tls" || name === "to"))) continue;
       const used = value === null ? undefined : read(value, name);
       if (used !== value) options = { ...options, [name]: used };
     }

@@ -31,7 +31,8 @@ test("null stands for an option or a header that is not given", async (t) => {
   const agent = await agentFor(t, server, { timeout: null, scope: null, pingInterval: null });
   const messages = await agent.join("absent", { queue: null, metadata: null, timeout: null });
   await agent.publish("absent", "", null);
-  await agent.publish("absent", "", Object.freeze({ keep: null, to: null, headers: { Lang: null } }));
+  await agent.publish("absent", "", Object.freeze({ keep: null, headers: { Lang: null } }));
+  await assert.rejects(agent.publish("absent", "", { to: null }), refusal(/option `to`/));
   await messages.receive(PATIENCE);
   assert.equal((await messages.receive(PATIENCE)).headers.Lang, undefined);
 });
