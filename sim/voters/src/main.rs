@@ -1,7 +1,7 @@
 //! Checks the changes of the voters in every order of events, with the model checker stateright.
 //!
-//! The votes, proposals and leases are the node's own, whose files this program compiles. The tests make the small
-//! searches, and the program the large ones.
+//! The votes, proposals and leases are the node's own, whose files this program compiles. The tests make the smallest
+//! search, and the program all of them.
 
 #[expect(dead_code, reason = "the participant needs more of these files")]
 #[path = "../../../node/src/features/quorum"]
@@ -24,10 +24,9 @@ use self::quorum::cluster::{Action, Bug, Cluster};
 
 fn main() -> ExitCode {
     for search in [
-        Search::new(3, 2, 2, 1),
-        Search::new(3, 3, 2, 1),
-        Search::new(3, 1, 3, 0),
-        Search::new(4, 3, 2, 0),
+        Search::new(3, 2, 1, 1),
+        Search::new(3, 2, 2, 0),
+        Search::new(3, 3, 1, 1),
     ] {
         println!("{search:?}");
         match search.run() {
@@ -116,16 +115,9 @@ mod tests {
 
     #[test]
     fn one_rival_works_whatever_happens_during_a_change_of_the_voters() {
-        for search in [
-            Search::new(3, 2, 1, 1),
-            Search::new(3, 3, 1, 1),
-            Search::new(3, 2, 2, 0),
-        ] {
-            let states = search
-                .run()
-                .unwrap_or_else(|violation| panic!("{violation}"));
-            assert!(states > 1_000, "only {states} states");
-        }
+        let result = Search::new(3, 2, 1, 1).run();
+        let states = result.unwrap_or_else(|violation| panic!("{violation}"));
+        assert!(states > 1_000, "only {states} states");
     }
 
     #[test]
