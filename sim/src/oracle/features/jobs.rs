@@ -420,8 +420,11 @@ impl Jobs {
         let may_lack_copy = receipt.is_duplicate
             || job.is_delete_requested()
             || truth.run(owner).is_none()
-            || !(0..truth.hosts.len())
-                .any(|host| host != owner && self.faults.is_staying(host, truth))
+            || !(0..truth.hosts.len()).any(|host| {
+                host != owner
+                    && self.faults.is_staying(host, truth)
+                    && self.faults.starts[&host] < submitted
+            })
             || self.faults.was_disk_full_since(submitted)
             || !self
                 .faults
