@@ -73,7 +73,7 @@ pub enum RequestError {
     Failed {
         /// The topic.
         topic: Topic,
-        /// What the responder has reported.
+        /// The error in the responder's answer.
         error: ResponderError,
     },
     /// The request was not published.

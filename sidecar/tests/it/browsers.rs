@@ -58,7 +58,7 @@ async fn pages_of_named_origins_may_read_and_nothing_else() {
         assert_eq!(answer.status(), status);
         let allowed = answer.headers().get("access-control-allow-origin");
         let is_named = origin == "https://app.example";
-        assert_eq!(allowed.is_some_and(|own| own == origin), is_named);
+        assert_eq!(allowed.is_some_and(|allowed| allowed == origin), is_named);
     }
 }
 
