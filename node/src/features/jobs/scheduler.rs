@@ -303,6 +303,7 @@ impl Parts {
                 self.spread(ledger)?;
             }
         }
+        self.intake.end_admissions(ledger)?;
         self.spread(ledger)?;
         self.dispatch.advance(ledger)?;
         if !self.replicator.is_rejoining(ledger) && !holders::awaits_heir(ledger) {

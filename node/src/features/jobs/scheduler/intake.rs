@@ -10,7 +10,7 @@ use tidings_bounds::accounts::Account;
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
-use self::key_search::{Findings, KeySearches, PEER_WAIT, receipt};
+use self::key_search::{Findings, KeySearches, PEER_WAIT, Step, receipt};
 
 use super::dispatch::Dispatch;
 use super::ledger::{Ledger, Origin};
@@ -31,9 +31,9 @@ use crate::features::jobs::store::summary::Row;
 /// The submissions that have no receipt yet. The room in their [replies](Reply) bounds them.
 #[derive(Default)]
 pub(super) struct Intake {
-    /// The submissions of each session that are not stored yet. Those behind a search for a key wait
-    /// too, which keeps their order.
-    lines: BTreeMap<u64, VecDeque<Submission>>,
+    /// The submissions of each session that are not stored yet, each with the step of its arrival. Those behind
+    /// a search for a key wait too, which keeps their order.
+    lines: BTreeMap<u64, VecDeque<(Submission, Step)>>,
     searches: KeySearches,
     /// The submitters of stored jobs that wait for a copy, and whether they repeated a key.
     unconfirmed: BTreeMap<JobId, Vec<(Reply, bool)>>,
@@ -53,9 +53,10 @@ impl Intake {
             session,
             ..
         } = submission;
-        self.lines.entry(session).or_default().push_back(submission);
+        let line = self.lines.entry(session).or_default();
+        line.push_back((submission, self.searches.step()));
         if let Some(id) = keyed_id {
-            self.searches.begin(ledger, id, is_key_new);
+            self.searches.join(ledger, id, is_key_new);
         }
     }
 
@@ -102,14 +103,14 @@ impl Intake {
     pub(super) fn is_ready(&self, session: u64, ledger: &Ledger<'_>) -> bool {
         let now = ledger.moment.now;
         let first = self.lines.get(&session).and_then(VecDeque::front);
-        first.is_some_and(|first| {
+        first.is_some_and(|(first, arrived)| {
             // A peer's serial jobs are known once it has greeted.
             let is_order_known = first.job.spec.serial().is_none()
                 || ledger.knows_peers() && !ledger.peers.awaits_greeting(now);
             is_order_known
                 && first
                     .keyed_id
-                    .is_none_or(|id| self.searches.is_over(id, now))
+                    .is_none_or(|id| self.searches.is_over(id, *arrived, now))
         })
     }
 
@@ -121,16 +122,25 @@ impl Intake {
         dispatch: &mut Dispatch,
         session: u64,
     ) -> Result<Option<JobId>> {
-        let first = self.lines.get_mut(&session).and_then(VecDeque::pop_front);
-        let Some(Submission {
+        let first = self.lines.get(&session).and_then(VecDeque::front);
+        let mut findings = Findings::default();
+        if let Some(id) = first.and_then(|(first, _)| first.keyed_id) {
+            findings = self.searches.findings(ledger, id)?;
+            // The earlier job with this key was deleted before its receipt, and must not stand in for the new one.
+            if findings.duplicate().is_none() && self.unconfirmed.contains_key(&id) {
+                self.check(ledger, id, true)?;
+            }
+        }
+        let Some((submission, _)) = self.lines.get_mut(&session).and_then(VecDeque::pop_front)
+        else {
+            return Ok(None);
+        };
+        let Submission {
             keyed_id,
             job,
             reply,
             ..
-        }) = first
-        else {
-            return Ok(None);
-        };
+        } = submission;
         let order =
             (ledger.moment.unix.as_micros() as u64).max(ledger.tables.summary.last_order + 1);
         let id = keyed_id.unwrap_or_else(|| JobId::in_order(order));
@@ -140,7 +150,6 @@ impl Intake {
         let is_under_way = !replies.is_empty();
         replies.push((reply, is_under_way));
         let is_serial = job.spec.serial().is_some();
-        let findings = self.searches.findings(ledger, id)?;
         let mut admitted = None;
         if is_under_way {
             // This submitter gets its receipt together with the first one.
@@ -171,6 +180,10 @@ impl Intake {
         }
         self.searches.end(ledger, id)?;
         Ok(admitted)
+    }
+
+    pub(super) fn end_admissions(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        self.searches.end_step(ledger)
     }
 
     pub(super) fn follow_rounds(&mut self, dispatch: &Dispatch) {
@@ -250,7 +263,7 @@ impl Intake {
     pub(super) fn into_replies(self) -> Vec<Reply> {
         let waiting = self.lines.into_values().flatten();
         let unconfirmed = self.unconfirmed.into_values().flatten();
-        let replies = waiting.map(|submission| submission.reply);
+        let replies = waiting.map(|(submission, _)| submission.reply);
         replies.chain(unconfirmed.map(|(reply, _)| reply)).collect()
     }
 }

@@ -2,7 +2,8 @@
 //! the one with the smaller name goes first.
 //!
 //! A store may still have a job that is deleted elsewhere. So a search hears from all nodes, and ignores a job of
-//! which any of them has a tombstone.
+//! which any of them has a tombstone. The submissions of one key share a search. It is repeated for those that have
+//! arrived after its questions left, because the job may have been deleted in between.
 //!
 //! While this node is paused, submitters give up and repeat their jobs on other nodes. So around a pause, a
 //! search is *thorough*: it trusts neither earlier answers nor a key that was new, and it also waits for the
@@ -26,12 +27,20 @@ use crate::features::jobs::store::error::Result;
 #[derive(Default)]
 pub(super) struct KeySearches {
     by_id: BTreeMap<JobId, Search>,
+    /// The searches that a submission has joined too late.
+    to_repeat: BTreeSet<JobId>,
+    step: Step,
     /// Until when new searches are thorough, because their submissions may have waited through a pause.
     thorough_until: Option<Instant>,
     paused_at: Option<Instant>,
 }
 
+/// The number of a step of the scheduler. Questions leave at the end of their step.
+#[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
+pub(super) struct Step(u64);
+
 struct Search {
+    began: Step,
     /// Whether this node knows the answer without asking.
     is_settled: bool,
     /// The search is thorough if this is not zero.
@@ -59,16 +68,27 @@ pub(super) struct Findings {
 }
 
 impl KeySearches {
-    pub(super) fn begin(&mut self, ledger: &mut Ledger<'_>, id: JobId, is_key_new: bool) {
-        if let Some(search) = self.by_id.get_mut(&id) {
-            search.submissions += 1;
-            return;
-        }
+    pub(super) fn step(&self) -> Step {
+        self.step
+    }
+
+    /// Begins the search for a submission, or lets it join the present one.
+    pub(super) fn join(&mut self, ledger: &mut Ledger<'_>, id: JobId, is_key_new: bool) {
+        let Some(search) = self.by_id.get_mut(&id) else {
+            return self.begin(ledger, id, is_key_new, 1);
+        };
+        search.submissions += 1;
+        self.to_repeat
+            .extend((search.began < self.step).then_some(id));
+    }
+
+    fn begin(&mut self, ledger: &mut Ledger<'_>, id: JobId, is_key_new: bool, submissions: usize) {
         let is_thorough = self
             .thorough_until
             .is_some_and(|until| ledger.moment.now < until);
         let is_settled = is_key_new && !is_thorough;
         let mut search = Search {
+            began: self.step,
             is_settled,
             pauses: is_thorough.into(),
             awaited: BTreeSet::new(),
@@ -76,7 +96,7 @@ impl KeySearches {
             until: ledger.moment.now + PEER_WAIT,
             findings: Findings::default(),
             rivals: BTreeSet::new(),
-            submissions: 1,
+            submissions,
         };
         if !is_settled {
             search.ask_all(ledger, id, self.paused_at);
@@ -84,10 +104,26 @@ impl KeySearches {
         self.by_id.insert(id, search);
     }
 
-    pub(super) fn is_over(&self, id: JobId, now: Instant) -> bool {
-        self.by_id
-            .get(&id)
-            .is_none_or(|search| search.awaited.is_empty() || search.until <= now)
+    /// Whether a submission that has arrived in the given step need not wait any longer.
+    pub(super) fn is_over(&self, id: JobId, arrived: Step, now: Instant) -> bool {
+        self.by_id.get(&id).is_none_or(|search| {
+            search.awaited.is_empty() && arrived <= search.began || search.until <= now
+        })
+    }
+
+    /// Repeats the answered searches that later submissions wait for. Call it after the admissions of a step.
+    pub(super) fn end_step(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        let is_answered = |id: &JobId| self.by_id[id].awaited.is_empty();
+        let answered: Vec<_> = self.to_repeat.extract_if(.., is_answered).collect();
+        for id in answered {
+            let submissions = self.by_id[&id].submissions;
+            self.remove(ledger, id)?;
+            self.begin(ledger, id, false, submissions);
+            // A node without peers gets no answer that would cause another step.
+            ledger.wake();
+        }
+        self.step.0 += 1;
+        Ok(())
     }
 
     /// Returns what a search has found, here and on other nodes.
@@ -104,11 +140,21 @@ impl KeySearches {
 
     /// Ends the search for one submission.
     pub(super) fn end(&mut self, ledger: &mut Ledger<'_>, id: JobId) -> Result<()> {
-        let ended = self.by_id.extract_if(id..=id, |_, search| {
-            search.submissions -= 1;
-            search.submissions == 0
-        });
-        for node in ended.flat_map(|(_, search)| search.rivals) {
+        let Some(search) = self.by_id.get_mut(&id) else {
+            return Ok(());
+        };
+        search.submissions -= 1;
+        match search.submissions {
+            0 => self.remove(ledger, id),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes a search, and answers the nodes that have waited for it.
+    fn remove(&mut self, ledger: &mut Ledger<'_>, id: JobId) -> Result<()> {
+        self.to_repeat.remove(&id);
+        let removed = self.by_id.remove(&id);
+        for node in removed.into_iter().flat_map(|search| search.rivals) {
             let (receipt, generations) = look_up(ledger, id)?;
             ledger.send(&node, Replication::Sought(id, receipt, generations));
         }

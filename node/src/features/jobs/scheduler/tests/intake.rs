@@ -71,3 +71,55 @@ fn after_pauses_a_search_waits_for_the_links_to_return() {
     cluster.link(0..2);
     assert!(receipt.try_recv().unwrap().unwrap().is_duplicate);
 }
+
+#[test]
+fn a_submission_after_a_deletion_does_not_use_the_answers_to_an_earlier_one() {
+    let mut cluster = Cluster::unlinked(2);
+    cluster.link([0]);
+    cluster.receipt(0, job(), Some(KEY));
+    cluster.nodes[1].scheduler.config.takes_copies = false;
+    cluster.link(0..2);
+    cluster.begin_submission(1, job(), Some(KEY), false);
+    for node in [1, 0] {
+        let effects = cluster.step(node);
+        cluster.deliver(node, effects.after_commit);
+    }
+    cluster.nodes[1].is_suspended = true;
+    cluster.change(0, KEY, JobAction::Delete);
+    cluster.nodes[1].is_suspended = false;
+    assert!(!cluster.receipt(1, job(), Some(KEY)).is_duplicate);
+    assert_eq!(cluster.state(1, KEY), Some(JobState::Waiting));
+}
+
+#[test]
+fn a_job_that_is_deleted_before_its_receipt_frees_its_key() {
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[1].is_suspended = true;
+    let mut first = cluster.begin_submission(0, job(), Some(KEY), true);
+    cluster.run();
+    cluster.change(0, KEY, JobAction::Delete);
+    let mut second = cluster.begin_submission(0, job(), Some(KEY), true);
+    cluster.run();
+    cluster.nodes[1].is_suspended = false;
+    cluster.run();
+    assert!(!first.try_recv().unwrap().unwrap().is_duplicate);
+    assert!(!second.try_recv().unwrap().unwrap().is_duplicate);
+    assert_eq!(cluster.state(1, KEY), Some(JobState::Waiting));
+}
+
+#[test]
+fn a_key_that_is_submitted_all_the_time_gets_its_receipts_and_one_job() {
+    let mut cluster = Cluster::new(2);
+    let mut receipts = Vec::new();
+    for _ in 0..20 {
+        for node in 0..2 {
+            receipts.push(cluster.begin_submission(node, job(), Some(KEY), false));
+            let effects = cluster.step(node);
+            cluster.deliver(node, effects.before_commit);
+            cluster.deliver(node, effects.after_commit);
+        }
+    }
+    let early = receipts[..20].iter_mut();
+    let early = early.map(|receipt| receipt.try_recv().unwrap().unwrap());
+    assert_eq!(early.filter(|receipt| !receipt.is_duplicate).count(), 1);
+}
