@@ -244,12 +244,12 @@ impl<'a, K: Knowledge> Draft<'a, K> {
         }
     }
 
-    /// Makes this store a holder again if an unfinished job knows it only by the id that it had before a
-    /// restore or a repair. Otherwise it would never hear of the job's end.
+    /// Makes this store a holder again if the job knows it only by the id that it had before a
+    /// restore or a repair. Otherwise it would never hear of the job's end or deletion.
     fn rejoin(&mut self) {
         let me = self.peers.me();
         let mut holders = self.status.holders.iter();
-        if !self.status.state.has_ended() && holders.any(|holder| holder.node == me.node) {
+        if holders.any(|holder| holder.node == me.node) {
             self.add(me.clone());
         }
     }

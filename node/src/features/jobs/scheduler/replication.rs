@@ -173,7 +173,8 @@ impl Replicator {
                 let id = copy.record.id;
                 let commit = copy.commit;
                 outbox.end_doubts(ledger, commit)?;
-                let copied = match self.refused.contains(&id) {
+                // A job that another node has taken over runs anyway, and may need this store as a holder.
+                let copied = match self.refused.contains(&id) && copy.record.status.term == 0 {
                     true => Copied::Refused,
                     false => merge::store_copy(ledger, limits, &outbox.holder, *copy)?,
                 };

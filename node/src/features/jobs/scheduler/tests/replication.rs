@@ -217,3 +217,36 @@ fn a_copy_in_a_restored_store_that_no_peer_remembers_goes_to_its_owner() {
     cluster.add_worker(0, 1);
     assert_eq!(cluster.state(1, id), Some(JobState::Running));
 }
+
+#[test]
+fn a_store_takes_a_job_that_it_has_refused_once_another_node_owns_it() {
+    let mut cluster = Cluster::new(2);
+    let id = cluster.submit(job());
+    cluster.nodes[0].store = Store::open(None, &name(0)).unwrap();
+    cluster.restart(0);
+    cluster.pass(2 * HOLD);
+    assert_eq!(cluster.status(1, id).unwrap().owner.node, name(1));
+    cluster.nodes[0].scheduler.refuse_copies_of([id].into());
+    cluster.link(0..2);
+    assert_eq!(cluster.state(0, id), Some(JobState::Waiting));
+}
+
+#[test]
+fn a_repaired_store_hears_that_a_finished_job_is_deleted() {
+    let mut cluster = Cluster::new(3);
+    cluster.add_worker(0, 1);
+    let id = cluster.submit(job());
+    cluster.answer(0, done());
+    let holder = (1..3).find(|node| cluster.state(*node, id).is_some());
+    let holder = holder.unwrap();
+    let summary = &mut cluster.nodes[holder].store.summary;
+    summary.become_another(&name(holder));
+    cluster.restart(holder);
+    cluster.nodes[holder].scheduler.config.takes_copies = false;
+    cluster.link(0..3);
+    cluster.pass(HOLD);
+    cluster.isolate(holder);
+    cluster.change(0, id, JobAction::Delete);
+    cluster.link(0..3);
+    assert_eq!(cluster.state(holder, id), None);
+}
