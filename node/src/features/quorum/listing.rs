@@ -10,7 +10,7 @@ use tidings_identity::NodeId;
 pub struct Voters {
     /// The voters, the oldest first. The list is empty until the node has found its cluster.
     pub voters: Vec<VoterInfo>,
-    /// Whether the node reaches a majority of them.
+    /// Whether the node reaches a majority of them, and that majority confirms its work.
     pub has_majority: bool,
 }
 
@@ -33,6 +33,9 @@ impl Voters {
         let cause = match self.voters.len() {
             _ if self.has_majority => return None,
             0 => "this node has not found the voters of its cluster".to_owned(),
+            _ if missing.is_empty() => {
+                "too few voters answer, or can write to their disks".to_owned()
+            }
             _ => format!("this node misses {}", missing.join(", ")),
         };
         Some(format!(

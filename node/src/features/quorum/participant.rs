@@ -16,7 +16,7 @@ use self::renewals::Renewals;
 use super::lease::Lease;
 use super::lessees::{Lessee, Run, Work};
 use super::listing::{VoterInfo, Voters};
-use super::roll::{Roll, RollId};
+use super::roll::{Roll, RollId, Voter};
 use super::vote::{Change, Stored, Vote};
 use super::wire::{
     Introduction, Kind, Outcome, Profile, QuorumAnswer, QuorumQuestion, RENEWED_BYTES_MAX, Reply,
@@ -266,9 +266,13 @@ impl Participant {
             node: voter.node.clone(),
             is_missing: self.peers.find(voter).is_none(),
         });
+        let confirms = |voter: &Voter| {
+            let run = self.peers.find(voter);
+            run.is_some_and(|run| !self.renewals.is_refused_by(&run))
+        };
         Voters {
             voters: voters.collect(),
-            has_majority: roll.is_some_and(|roll| self.peers.has_majority(roll))
+            has_majority: roll.is_some_and(|roll| roll.is_majority(confirms))
                 && !self.lease().lacks_disks(),
         }
     }

@@ -11,7 +11,6 @@ use tracing::error;
 
 use super::file::{Owner, VoteFile};
 use super::participant::Memory;
-use crate::core::atomic_file::WRITE_AGAIN;
 use crate::core::disk::Disk;
 
 pub(super) struct Store {
@@ -118,3 +117,5 @@ async fn on_disk<T: Send + 'static>(
 }
 
 const DISK_WAIT: Duration = Duration::from_secs(1);
+/// Leases may wait for a change of the voters, and so for this write.
+const WRITE_AGAIN: Duration = Duration::from_secs(1);

@@ -31,6 +31,8 @@ struct Asked {
     is_open: bool,
     /// False once the terms have changed.
     counts: bool,
+    /// How many requests in a row the voter has not confirmed under these terms.
+    refusals: u8,
 }
 
 impl Renewals {
@@ -86,13 +88,15 @@ impl Renewals {
                 nodes: peers.runs().to_vec(),
                 work: self.renewal.work,
             });
-            self.asked
-                .values_mut()
-                .for_each(|asked| asked.counts = false);
+            for asked in self.asked.values_mut() {
+                asked.counts = false;
+                asked.refusals = 0;
+            }
             self.next_round = now;
         }
         if !self.renewal.is_last {
             if self.wanted_until <= now {
+                self.asked.values_mut().for_each(|asked| asked.refusals = 0);
                 return Vec::new();
             }
             if self.next_round <= now {
@@ -117,6 +121,7 @@ impl Renewals {
                     at: now,
                     is_open: true,
                     counts: true,
+                    refusals: self.asked.get(&run).map_or(0, |asked| asked.refusals),
                 };
                 self.asked.insert(run, asked);
             }
@@ -129,12 +134,22 @@ impl Renewals {
             return;
         };
         asked.is_open = false;
-        if let Reply::Renewed { lessees, is_stored } = reply
-            && asked.counts
-            && !self.renewal.is_last
-        {
+        if !asked.counts || self.renewal.is_last {
+            return;
+        }
+        asked.refusals = asked.refusals.saturating_add(1);
+        if let Reply::Renewed { lessees, is_stored } = reply {
+            asked.refusals = 0;
             self.lease.confirm(&peer.0, asked.at, lessees, is_stored);
         }
+    }
+
+    /// Whether a voter has refused the lease for longer than a change of the roll takes. It has accepted a change
+    /// that too few voters can store.
+    pub(super) fn is_refused_by(&self, voter: &Run) -> bool {
+        self.asked
+            .get(voter)
+            .is_some_and(|asked| asked.refusals > 1)
     }
 }
 
