@@ -269,10 +269,12 @@ impl Faults {
                 }
                 if is_failing {
                     self.failing.entry(host).or_insert(Some(due));
-                } else if let Some(due) = self.failing.remove(&host)
-                    && (self.have_paths_changed || self.is_cut)
-                {
-                    self.recovered.extend(due);
+                } else if let Some(failing_due) = self.failing.remove(&host) {
+                    let is_news_late = self.have_paths_changed || self.is_cut;
+                    self.recovered.extend(failing_due.filter(|_| is_news_late));
+                    // A store that opens again counts the absence of a hung peer from now on.
+                    self.recovered
+                        .extend((!self.hung.is_empty()).then_some(due));
                 }
             }
             JobEvent::HandingOver { host } => {

@@ -121,12 +121,21 @@ impl History {
             earlier.filter(|submit| submit.receipt.is_none_or(|receipt| !receipt.is_duplicate));
         (self.delete_requests, earlier_jobs.count()) == (1, 1)
             && self.submits.iter().any(|submit| {
-                // A node that cannot hear of the deletion may still find the deleted job.
+                // A node that cannot hear of the deletion may still find the deleted job. If it finds nothing, the
+                // clocks decide which job is later.
+                let is_later_by_clocks = self.deleted_job_stored() + faults.clock_skew < submit.at;
                 let is_new = |receipt: Receipt| {
-                    !receipt.is_duplicate || !faults.may_miss_key(submit.at..receipt.at)
+                    !receipt.is_duplicate && is_later_by_clocks
+                        || !faults.may_miss_key(submit.at..receipt.at)
                 };
                 self.deleted.is_some_and(|at| at < submit.at) && submit.receipt.is_some_and(is_new)
             })
+    }
+
+    /// Returns a time by which the job that was deleted first had been stored.
+    fn deleted_job_stored(&self) -> Duration {
+        let times = self.confirmed().into_iter().chain(self.deleted);
+        times.min().unwrap_or_default()
     }
 
     /// Returns an earlier run for the same submission. Runs of other submissions do not count,
