@@ -9,6 +9,8 @@ import tidings
 BLOCK = 30_000
 BLOCKS = 400
 """So many blocks are more than a stream keeps."""
+UNREAD_BLOCKS_MAX = 130
+"""A writer that waits for its reader can be about this far ahead."""
 
 
 async def read(agent, id, offset=0, **options):
@@ -58,27 +60,30 @@ async def test_missing_chunks_raise_unless_the_reader_handles_gaps(servers):
         assert chunks + gaps[0].count == BLOCKS
 
 
-async def test_writer_waits_for_a_reader_that_pauses_and_reconnects(servers):
+async def test_writer_waits_for_a_reader_that_reconnects(servers):
     blocks = [number.to_bytes(BLOCK) for number in range(BLOCKS)]
     async with tidings.connect(servers[0]) as writer, tidings.connect(servers[1]) as reader:
         stream = await writer.stream(wait_for_reader=True)
-        written = asyncio.gather(*map(stream.write, blocks), stream.finish())
+        writes = [asyncio.create_task(stream.write(block)) for block in blocks]
+        written = asyncio.gather(*writes, stream.finish())
         chunks = reader.follow(stream.id)
         first = await anext(chunks)
-        await asyncio.wait([written], timeout=1)
-        assert not written.done()
-        assert reader.nats.stats["in_bytes"] < 1 << 20
+        await writes[UNREAD_BLOCKS_MAX - 1]
         await reader.nats.force_reconnect()
         assert [first.data] + [chunk.data async for chunk in chunks] == blocks
         await written
 
 
-async def test_writer_gives_up_without_a_reader(servers):
-    async with tidings.connect(servers[0]) as agent:
-        with pytest.raises(tidings.StreamFailedError):
-            async with agent.stream(wait_for_reader=0.05) as stream:
+async def test_reader_that_pauses_holds_the_writer_back_but_not_for_ever(servers):
+    async with tidings.connect(servers[0]) as writer, tidings.connect(servers[1]) as reader:
+        with pytest.raises(tidings.StreamFailedError, match="nobody has read"):
+            async with writer.stream(wait_for_reader=1) as stream:
+                chunks = reader.follow(stream.id)
+                await asyncio.gather(anext(chunks), stream.write("first"))
                 for _ in range(BLOCKS):
                     await stream.write(bytes(BLOCK))
+        await reader.flush()
+        assert reader.nats.stats["in_bytes"] < 1 << 20
 
 
 async def test_cancelled_call_loses_nothing_and_dropped_readers_free_their_places(servers):

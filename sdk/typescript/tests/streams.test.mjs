@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { JobFailedError, MissingChunksError, StreamFailedError, StreamStoppedError } from "tidings";
+import { JobFailedError, MissingChunksError, StreamStoppedError } from "tidings";
 import { agentFor, devCluster, eventually, NodeProcess, readAll, within } from "./support.mjs";
 
 const [n1, n2] = (await devCluster(2)).map((node) => node.client);
@@ -12,6 +12,8 @@ const pair = (t) => Promise.all([agentFor(t, n1), agentFor(t, n2)]);
 const range = (length) => Array.from({ length }, (_, index) => index);
 /** These are more than a stream keeps. */
 const BLOCKS = range(400).map((number) => String(number).padEnd(30_000));
+/** A writer that waits for its reader can be about this far ahead. */
+const UNREAD_BLOCKS_MAX = 130;
 
 const nextText = async (chunks) => (await within(chunks.next())).value?.text();
 
@@ -155,20 +157,29 @@ test("missing chunks raise an error unless the reader handles gaps", async (t) =
   assert.deepEqual(gaps, [BLOCKS.length - length / BLOCKS[0].length]);
 });
 
-test("a writer waits for a reader that pauses and reconnects, but not for ever", async (t) => {
+test("a reader that pauses holds the writer back, but not for ever", async (t) => {
+  const [alice, bob] = await pair(t);
+  const writer = await alice.stream({ waitForReader: 1_000 });
+  const chunks = bob.follow(writer.id);
+  await Promise.all([nextText(chunks), writer.write("first")]);
+  await assert.rejects(within(writer.writeAll(BLOCKS)), { name: "StreamFailedError", reason: /nobody has read/ });
+  await bob.flush();
+  assert.ok(bob.nats.stats().inBytes < 1 << 20);
+  await chunks.return();
+});
+
+test("a writer waits for a reader that reconnects", async (t) => {
   const [alice, bob] = await pair(t);
   const writer = await alice.stream({ waitForReader: true });
-  const written = Promise.all([...BLOCKS.map((block) => writer.write(block)), writer.finish()]);
+  const writes = BLOCKS.map((block) => writer.write(block));
+  const written = Promise.all([...writes, writer.finish()]);
   const chunks = bob.follow(writer.id);
   const first = await nextText(chunks);
-  assert.equal(await Promise.race([written, sleep(1_000, "waiting")]), "waiting");
-  assert.ok(bob.nats.stats().inBytes < 1 << 20);
+  await within(writes[UNREAD_BLOCKS_MAX - 1]);
   await bob.nats.reconnect();
   assert.ok(first + (await within(readAll(chunks))) === BLOCKS.join(""));
   await written;
   await assert.rejects(readAll(bob.follow(writer.id)), { code: "missing", message: /only for the fastest reader/ });
-
-  await assert.rejects((await alice.stream({ waitForReader: 50 })).writeAll(BLOCKS), StreamFailedError);
 });
 
 test("readers that stop early free their places", async (t) => {
