@@ -73,6 +73,7 @@ async def test_subscription_outlives_metadata_that_a_node_refuses_to_restore(tmp
             await until(lambda: "cannot restore the metadata of team" in caplog.text)
             await agent.publish("team", "hello")
             assert (await anext(team)).data == b"hello"
+            assert team.metadata == (await agent.join("team")).metadata == {}
 
 
 async def test_metadata_is_set_and_restored_at_a_node_of_the_previous_release(tmp_path):

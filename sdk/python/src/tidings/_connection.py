@@ -62,7 +62,7 @@ class Listener:
     receiver: Receiver
     on_ended: Callable[[TidingsError], None]
     metadata: bytes = b""
-    """The metadata with which it begins on each connection, if the node can attach metadata to a subscription."""
+    """The metadata with which it begins on each connection."""
     prefix: Callable[[], str] | None = None
     """Is called whenever it subscribes, and returns what precedes the subject."""
     is_restored: bool = False

@@ -60,7 +60,7 @@ class Subscription:
 
     @property
     def metadata(self) -> Mapping[str, Any]:
-        metadata: Mapping[str, Any] = json.loads(self._registry.metadata.get(self.topic) or b"{}")
+        metadata: Mapping[str, Any] = json.loads(self._registry.metadata_of(self.topic) or b"{}")
         return metadata
 
     async def set_metadata(self, metadata: Mapping[str, Any] | None, *, timeout: float | None = None) -> None:
@@ -200,8 +200,6 @@ class Subscriptions(Observer):
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        self.metadata: dict[str, bytes] = {}
-        """The encoded metadata by topic. All of the agent's subscriptions to a topic share it."""
         self.on_missed: set[Callable[[], None]] = set()
         """Functions to call when the node has dropped messages for this agent."""
         self._by_topic: dict[str, list[Subscription]] = {}
@@ -229,7 +227,7 @@ class Subscriptions(Observer):
         topic = checked_name(subscription.topic)
         queue = "" if subscription.queue is None else checked_name(subscription.queue, "queue group")
         encoded = _encode_metadata(metadata)
-        initial = encoded or self.metadata.get(topic, b"")
+        initial = encoded or self.metadata_of(topic)
         subscription._bookmark = bookmark_for(topic, subscription.queue, since, last)
         subscription.cursor = since
         subscription._listener = await self.connection.listen(
@@ -237,7 +235,9 @@ class Subscriptions(Observer):
         )
         self._by_topic.setdefault(topic, []).append(subscription)
         try:
-            await self._share_metadata(topic, encoded or self.metadata.get(topic, initial), deadlines())
+            shared = encoded or self.metadata_of(topic)
+            if any(listener.metadata != shared for listener in self._listeners_of(topic)):
+                await self.set_metadata(topic, shared, deadlines())
             if wait_for_all:
                 subscription.everywhere = await self.barrier(deadlines())
         except BaseException:
@@ -258,27 +258,22 @@ class Subscriptions(Observer):
             siblings.remove(subscription)
             if not siblings:
                 del self._by_topic[subscription.topic]
-                self.metadata.pop(subscription.topic, None)
 
     def _listeners_of(self, topic: str) -> list[Listener]:
-        return [sibling._listener for sibling in self._by_topic[topic] if sibling._listener]
+        return [sibling._listener for sibling in self._by_topic.get(topic, ()) if sibling._listener]
 
-    async def _share_metadata(self, topic: str, encoded: bytes, deadline: float) -> None:
-        """Gives this metadata to all subscriptions to the topic, unless they have begun with it."""
-        if any(listener.metadata != encoded for listener in self._listeners_of(topic)):
-            await self.set_metadata(topic, encoded, deadline)
-        elif encoded:
-            self.metadata[topic] = encoded
+    def metadata_of(self, topic: str) -> bytes:
+        """Returns the encoded metadata that all of the agent's subscriptions to a topic share."""
+        listeners = self._listeners_of(topic)
+        return listeners[0].metadata if listeners else b""
 
     async def set_metadata(self, topic: str, encoded: bytes, deadline: float) -> None:
         async def attempt(deadline: float) -> None:
             await self.connection.ready(deadline)
             if topic in self._by_topic:
                 await self.connection.send_confirmed(PRESENCE_PREFIX + topic, encoded, b"", deadline)
-            if topic in self._by_topic:
-                self.metadata[topic] = encoded
-                for listener in self._listeners_of(topic):
-                    listener.metadata = encoded
+            for listener in self._listeners_of(topic):
+                listener.metadata = encoded
 
         await self.connection.repeating(attempt, deadline)
 
