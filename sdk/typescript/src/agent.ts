@@ -61,6 +61,7 @@ import {
   followNamedOptions,
   followOptions,
   historyOptions,
+  type Input,
   jobsOptions,
   joinOptions,
   keepHistoryOptions,
@@ -106,11 +107,11 @@ export interface PublishOptions extends AskOptions {
 }
 
 /** Connects to a node, and without `wait` fails at once if none answers. Afterwards the agent reconnects by itself. */
-export async function connect(options: ConnectOptions = {}): Promise<Agent> {
+export async function connect(options: Input<ConnectOptions> = {}): Promise<Agent> {
   if (typeof options !== "object") throw invalid('connect takes options, such as { servers: "n1", name: "planner" }');
-  options = connectOptions(options);
+  const given = connectOptions(options);
   // The callbacks of a socket inherit the context in which it was opened.
-  return new Agent(await untraced(() => persist(() => Connection.open(options), options)), options.name);
+  return new Agent(await untraced(() => persist(() => Connection.open(given), given)), given.name);
 }
 
 /**
@@ -158,103 +159,102 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Subscribes to a topic or pattern, and returns when every node knows the new member and its metadata. */
-  async join(topic: string, options: JoinOptions = {}): Promise<Subscription> {
+  async join(topic: string, options: Input<JoinOptions> = {}): Promise<Subscription> {
     return Subscription.join(this.#connection, this.#barrier, topic, joinOptions(options));
   }
 
   /** Lists the other agents' subscriptions that overlap a topic or pattern. */
-  async members(topic: string, options: MembersOptions = {}): Promise<Member[]> {
+  async members(topic: string, options: Input<MembersOptions> = {}): Promise<Member[]> {
     return this.#directory.members(topic, membersOptions(options));
   }
 
   /** Lists the agents of all nodes. */
-  async agents(options: CallOptions = {}): Promise<Listing<AgentInfo>> {
+  async agents(options: Input<CallOptions> = {}): Promise<Listing<AgentInfo>> {
     return this.#directory.agents(callOptions(options));
   }
 
   /** Follows the members of a topic or pattern. Returns when the watch has the present ones. */
-  async watch(topic: string, options: WatchOptions = {}): Promise<Watch> {
+  async watch(topic: string, options: Input<WatchOptions> = {}): Promise<Watch> {
     return Watch.start(this.#connection, topic, watchOptions(options));
   }
 
   /** Waits until the agent is the only holder of a topic. Release the claim, for example with `await using`. */
-  async claim(topic: string, options: ClaimOptions = {}): Promise<Claim> {
+  async claim(topic: string, options: Input<ClaimOptions> = {}): Promise<Claim> {
     return this.#claims.take(topic, claimOptions(options));
   }
 
   /** Lists the claimed topics with their holders and standbys. */
-  async claims(pattern?: string, options: CallOptions = {}): Promise<ClaimInfo[]> {
+  async claims(pattern?: string, options: Input<CallOptions> = {}): Promise<ClaimInfo[]> {
     return this.#directory.claims(pattern, callOptions(options));
   }
 
   /** Publishes without waiting for the node. The next `flush` or `close` raises a refusal. */
-  publish(topic: string, payload: unknown, options: PublishOptions & { confirm: false }): void;
+  publish(topic: string, payload: unknown, options: Input<PublishOptions> & { confirm: false }): void;
   /** Returns when the node has accepted the message. A role that may not subscribe to `_INBOX.>` gets no receipt. */
   publish(
     topic: string,
     payload?: unknown,
-    options?: PublishOptions & { confirm?: true },
+    options?: Input<PublishOptions & { confirm?: true }>,
   ): Promise<Receipt | undefined>;
   publish(
     topic: string,
     payload?: unknown,
-    options: PublishOptions & { confirm?: boolean } = {},
+    options: Input<PublishOptions & { confirm?: boolean }> = {},
   ): Promise<Receipt | undefined> | void {
     if (options?.confirm !== false) return this.#publishConfirmed(topic, payload, options);
     this.#connection.post(checked(topic), encode(payload), headersFor(publishOptions(options)));
   }
 
   /** Returns the kept message of a topic, or `undefined` if it has none. */
-  async get(topic: string, options: CallOptions = {}): Promise<Message | undefined> {
+  async get(topic: string, options: Input<CallOptions> = {}): Promise<Message | undefined> {
     return getKept(this.#connection, topic, callOptions(options));
   }
 
   /** Removes the kept message of a topic. */
-  async clearKept(topic: string, options: CallOptions = {}): Promise<void> {
+  async clearKept(topic: string, options: Input<CallOptions> = {}): Promise<void> {
     await this.publish(topic, "", { ...callOptions(options), headers: { "Tidings-Keep": "clear" } });
   }
 
   /** Reads the history of a topic or pattern without subscribing. A gap is also reported to `onGap`. */
-  async history(topic: string, options: HistoryOptions = {}): Promise<History> {
+  async history(topic: string, options: Input<HistoryOptions> = {}): Promise<History> {
     return readHistory(this.#connection, topic, historyOptions(options));
   }
 
   /** Gives the topics of a pattern a history, or changes how much they keep. */
-  async keepHistory(pattern: string, options: KeepHistoryOptions = {}): Promise<HistoryChange> {
-    options = keepHistoryOptions(options);
-    const retention = { last: options.last, time: duration(options.time) };
-    return changeHistory(this.#connection, "keep", pattern, options, retention);
+  async keepHistory(pattern: string, options: Input<KeepHistoryOptions> = {}): Promise<HistoryChange> {
+    const { last, time, ...call } = keepHistoryOptions(options);
+    return changeHistory(this.#connection, "keep", pattern, call, { last, time: duration(time) });
   }
 
   /** Removes the messages that these topics have had so far. The rules stay. */
-  async clearHistory(pattern: string, options: CallOptions = {}): Promise<HistoryChange> {
+  async clearHistory(pattern: string, options: Input<CallOptions> = {}): Promise<HistoryChange> {
     return changeHistory(this.#connection, "clear", pattern, callOptions(options));
   }
 
   /** Removes the rule with exactly this pattern, and the messages that no other rule covers. */
-  async dropHistory(pattern: string, options: CallOptions = {}): Promise<HistoryChange> {
+  async dropHistory(pattern: string, options: Input<CallOptions> = {}): Promise<HistoryChange> {
     return changeHistory(this.#connection, "drop", pattern, callOptions(options));
   }
 
   /** Lists the patterns whose topics have a history. */
-  async historyRules(options: CallOptions = {}): Promise<HistoryRule[]> {
+  async historyRules(options: Input<CallOptions> = {}): Promise<HistoryRule[]> {
     return listRules(this.#connection, callOptions(options));
   }
 
   /** Publishes, and returns the outcome for each member. */
-  async publishAssured(topic: string, payload?: unknown, options: AssuredOptions = {}): Promise<Outcomes> {
+  async publishAssured(topic: string, payload?: unknown, options: Input<AssuredOptions> = {}): Promise<Outcomes> {
     return publishAssured(this.#connection, topic, payload, assuredOptions(options));
   }
 
   /** Asks the members of a topic, or one member, and returns the first answer or raises its `ResponderError`. */
-  async ask(target: string | Recipient, payload?: unknown, options: AskOptions = {}): Promise<Message> {
-    options = askOptions(options);
+  async ask(target: string | Recipient, payload?: unknown, options: Input<AskOptions> = {}): Promise<Message> {
+    const given = askOptions(options);
     const isMember = typeof target === "object" && target !== null;
     if (isMember && !target.address)
       throw invalid("this member subscribes to a pattern, so name a topic: ask(topic, payload, { to: member })");
     const topic = checked(isMember ? (target.address as string) : target);
-    const headers = headersFor(isMember ? { ...options, to: target } : options);
-    const request = { timeout: options.timeout, signal: options.signal, headers };
+    const headers = headersFor(isMember ? { ...given, to: target } : given);
+    const request = { timeout: given.timeout, signal: given.signal, headers };
     return this.#connection.requests.exchange(topic, encode(payload), request, (received) => {
       const answer = new Message(received, this.#connection);
       const failure = answer.failureOn(topic);
@@ -264,12 +264,12 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Asks all members of a topic, and returns as soon as each has answered or left, or when the time has passed. */
-  async askAll(topic: string, payload?: unknown, options: AskAllOptions = {}): Promise<Answers> {
+  async askAll(topic: string, payload?: unknown, options: Input<AskAllOptions> = {}): Promise<Answers> {
     return askAll(this.#connection, topic, payload, askAllOptions(options));
   }
 
   /** Opens a stream for writing. */
-  async stream(options: StreamOptions = {}): Promise<StreamWriter> {
+  async stream(options: Input<StreamOptions> = {}): Promise<StreamWriter> {
     return StreamWriter.open(this.#connection.requests, this.#detours, streamOptions(options));
   }
 
@@ -277,17 +277,17 @@ export class Agent implements AsyncDisposable {
    * Reads a stream until it is complete, also across reconnects. Raises `StreamFailedError` for any other end. Missing
    * chunks raise `MissingChunksError`, unless this call or the agent has an `onGap`.
    */
-  follow(id: string, options: FollowOptions = {}): AsyncGenerator<Chunk, void, undefined> {
+  follow(id: string, options: Input<FollowOptions> = {}): AsyncGenerator<Chunk, void, undefined> {
     return this.#streamReaders.follow(id, followOptions(options));
   }
 
   /** Returns the newest stream with this name, or `undefined` if there is none. */
-  async findStream(name: string, options: FindStreamOptions = {}): Promise<FoundStream | undefined> {
+  async findStream(name: string, options: Input<FindStreamOptions> = {}): Promise<FoundStream | undefined> {
     return findStream(this.#connection.requests, name, findStreamOptions(options)).catch(ignoreUnknown);
   }
 
   /** Follows the newest stream with this name. Raises `UnknownTargetError` if there is none. */
-  followNamed(name: string, options: FollowNamedOptions = {}): AsyncGenerator<Chunk, void, undefined> {
+  followNamed(name: string, options: Input<FollowNamedOptions> = {}): AsyncGenerator<Chunk, void, undefined> {
     return this.#streamReaders.followNamed(name, followNamedOptions(options));
   }
 
@@ -295,15 +295,15 @@ export class Agent implements AsyncDisposable {
    * Stops the stream with this name, so that its writer and readers get `StreamStoppedError`. Returns whether it was
    * still open. After an outage that may be false, because an earlier request of the same call has stopped it.
    */
-  async stopStream(name: string, options: StopStreamOptions = {}): Promise<boolean> {
+  async stopStream(name: string, options: Input<StopStreamOptions> = {}): Promise<boolean> {
     return stopStream(this.#connection.requests, name, stopStreamOptions(options));
   }
 
   /** Submits a job, and returns when it is stored. An interrupted submission is repeated, and stored only once. */
-  async submit(topic: string, payload?: unknown, options: SubmitOptions = {}): Promise<SubmittedJob> {
-    options = submitOptions(options);
-    const job = await submit(this.#streamReaders, topic, payload, options);
-    if (options.tiedTo !== undefined) this.#ties.add(options.tiedTo, job.id);
+  async submit(topic: string, payload?: unknown, options: Input<SubmitOptions> = {}): Promise<SubmittedJob> {
+    const given = submitOptions(options);
+    const job = await submit(this.#streamReaders, topic, payload, given);
+    if (given.tiedTo !== undefined) this.#ties.add(given.tiedTo, job.id);
     return job;
   }
 
@@ -312,40 +312,40 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Lists the jobs of all nodes. */
-  async jobs(pattern?: string, options: JobsOptions = {}): Promise<Listing<JobInfo>> {
+  async jobs(pattern?: string, options: Input<JobsOptions> = {}): Promise<Listing<JobInfo>> {
     return listJobs(this.#directory, pattern, jobsOptions(options));
   }
 
   /** Cancels the jobs of a pattern, by default the waiting and running ones. */
-  async cancelJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+  async cancelJobs(pattern: string, options: Input<ChangeJobsOptions> = {}): Promise<JobChanges> {
     return changeJobs(this.#connection.requests, "cancel", pattern, changeJobsOptions(options));
   }
 
   /** Retries the jobs of a pattern, by default the failed and expired ones. */
-  async retryJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+  async retryJobs(pattern: string, options: Input<ChangeJobsOptions> = {}): Promise<JobChanges> {
     return changeJobs(this.#connection.requests, "retry", pattern, changeJobsOptions(options));
   }
 
   /** Deletes the jobs of a pattern, by default the ones that have ended. */
-  async deleteJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+  async deleteJobs(pattern: string, options: Input<ChangeJobsOptions> = {}): Promise<JobChanges> {
     return changeJobs(this.#connection.requests, "delete", pattern, changeJobsOptions(options));
   }
 
   /** Calls the handler for each job on the matching topics. Returns when the node has accepted the worker. */
   worker(pattern: string, handler: JobHandler): Promise<Worker>;
-  worker(pattern: string, options: WorkerOptions, handler: JobHandler): Promise<Worker>;
-  async worker(pattern: string, ...rest: [JobHandler] | [WorkerOptions, JobHandler]): Promise<Worker> {
+  worker(pattern: string, options: Input<WorkerOptions>, handler: JobHandler): Promise<Worker>;
+  async worker(pattern: string, ...rest: [JobHandler] | [Input<WorkerOptions>, JobHandler]): Promise<Worker> {
     const [options, handler] = rest.length === 1 ? [{}, rest[0]] : rest;
     return Worker.start(this.#connection, this.#runningJobs, pattern, workerOptions(options), handler);
   }
 
   /** Calls the function for tokens now, and returns when the rights of the new signed token apply. */
-  async renewToken(options: CallOptions = {}): Promise<void> {
+  async renewToken(options: Input<CallOptions> = {}): Promise<void> {
     return this.#connection.renewToken(callOptions(options));
   }
 
   /** Takes a signed revocation. Ends its user's connections on all nodes, and keeps that user's present tokens out. */
-  async revoke(revocation: string, options: CallOptions = {}): Promise<Revocation> {
+  async revoke(revocation: string, options: Input<CallOptions> = {}): Promise<Revocation> {
     const { requests } = this.#connection;
     return requests.repeat("the revocation", callOptions(options), (signal) =>
       requests.call("$TIDINGS.revoke", revocation, { signal }),
@@ -353,15 +353,15 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Returns when the node has taken all messages. Raises the first refusal or possible loss of an unconfirmed one. */
-  async flush(options: CallOptions = {}): Promise<void> {
+  async flush(options: Input<CallOptions> = {}): Promise<void> {
     return this.#connection.flush(callOptions(options));
   }
 
   /** Gives running jobs back, flushes, and ends the connection with all its memberships, even after a timeout. */
-  async close(options: CallOptions = {}): Promise<void> {
-    options = callOptions(options);
+  async close(options: Input<CallOptions> = {}): Promise<void> {
+    const given = callOptions(options);
     this.#runningJobs.excuseCaller();
-    return this.#connection.close(options);
+    return this.#connection.close(given);
   }
 
   /** Waits until the agent has closed. Raises an error if the node ends the agent or one of its workers. */
@@ -375,7 +375,7 @@ export class Agent implements AsyncDisposable {
    * the grace period, and returns. The agent closes once the program has released its claims, or after `stopTimeout`.
    * Unless the program listens for that signal too, the process then has 3 s to end before it is made to exit.
    */
-  async runForever(options: RunOptions = {}): Promise<void> {
+  async runForever(options: Input<RunOptions> = {}): Promise<void> {
     return runUntilSignal(this, this.#runningJobs, this.#claims, runOptions(options));
   }
 
@@ -383,8 +383,8 @@ export class Agent implements AsyncDisposable {
     return this.close();
   }
 
-  async #publishConfirmed(topic: string, payload: unknown, options: PublishOptions): Promise<Receipt | undefined> {
-    options = publishOptions(options);
+  async #publishConfirmed(topic: string, payload: unknown, input: Input<PublishOptions>): Promise<Receipt | undefined> {
+    const options = publishOptions(input);
     const request = { timeout: options.timeout, signal: options.signal, headers: headersFor(options) };
     const { requests } = this.#connection;
     const data = encode(payload);

@@ -16,7 +16,7 @@ import { type Lease, Leases } from "./leases.js";
 import type { Observer } from "./link.js";
 import { Mailbox } from "./mailbox.js";
 import { Message } from "./message.js";
-import { callOptions } from "./options.js";
+import { callOptions, type Input } from "./options.js";
 import { bytesOf, sleep, startTimer, stopTimer, type Timer } from "./runtime.js";
 import { abortable, type CallOptions, limited, supervise } from "./waiting.js";
 import { checked, duration } from "./wire.js";
@@ -127,25 +127,25 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
   }
 
   /** Waits until the claim has ended, and returns the reason. It waits without a limit unless you give one. */
-  async lost(options: CallOptions = {}): Promise<ClaimLostError> {
-    options = callOptions(options);
+  async lost(options: Input<CallOptions> = {}): Promise<ClaimLostError> {
+    const given = callOptions(options);
     if (!this.#seesEnd()) {
       this.#ended ??= new Promise((resolve) => (this.#wake = resolve));
-      await limited(this.#ended, options, `the claim on ${this.topic}`);
+      await limited(this.#ended, given, `the claim on ${this.topic}`);
     }
     this.#isEndSeen = true;
     return this.#loss();
   }
 
   /** Returns the next message, or raises `ClaimLostError`. It waits without a limit unless you give one. */
-  async receive(options?: CallOptions): Promise<Message> {
+  async receive(options?: Input<CallOptions>): Promise<Message> {
     const { value } = await this.#next(options === undefined ? undefined : callOptions(options));
     if (!value) throw this.#loss();
     return value;
   }
 
   /** Frees the topic, and raises `ClaimLostError` if the claim was lost without the program having seen that. */
-  async release(options: CallOptions = {}): Promise<void> {
+  async release(options: Input<CallOptions> = {}): Promise<void> {
     const { timeout, signal } = callOptions(options);
     const { link, requests, resumptions } = this.#registry.connection;
     // A signal that aborts only now comes too late to stop the work.

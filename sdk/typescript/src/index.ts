@@ -53,6 +53,7 @@ export type {
   SubmittedJob,
 } from "./jobs.js";
 export type { Message, Payload, ReplyOptions, Sender } from "./message.js";
+export type { HeadersInput, HeaderValue, Input } from "./options.js";
 export type { Receipt } from "./receipts.js";
 export type { StandardSchema } from "./schemas.js";
 export type { RunOptions } from "./shutdown.js";

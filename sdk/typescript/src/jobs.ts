@@ -7,7 +7,7 @@ import { describe, invalid, JobFailedError } from "./errors.js";
 import { currentHandler, waitingFor } from "./handlers.js";
 import { followJob, type JobChunk, type JobFollowOptions, WAIT_MS } from "./job-output.js";
 import { Payload, type Sender, verified } from "./message.js";
-import { callOptions, jobFollowOptions } from "./options.js";
+import { callOptions, type Input, jobFollowOptions } from "./options.js";
 import type { Requests } from "./requests.js";
 import { randomNumber } from "./runtime.js";
 import type { StreamReaders } from "./streams.js";
@@ -163,7 +163,7 @@ export class JobHandle {
    * far. Raises `JobFailedError` unless the job is done, and `MissingChunksError` as `Agent.follow` does.
    * If the whole output has expired, the last chunk `isResult`.
    */
-  follow(options: JobFollowOptions = {}): AsyncGenerator<JobChunk, void, undefined> {
+  follow(options: Input<JobFollowOptions> = {}): AsyncGenerator<JobChunk, void, undefined> {
     return followJob(this.#readers, this.id, jobFollowOptions(options));
   }
 
@@ -171,20 +171,20 @@ export class JobHandle {
    * Waits until the job has ended, also across reconnects, and without a limit unless you give one. Raises
    * `JobFailedError` unless the job is done.
    */
-  async result(options: CallOptions = {}): Promise<Payload> {
+  async result(options: Input<CallOptions> = {}): Promise<Payload> {
     return waitingFor(this.#requests, this.id, resultOf(this.#requests, this.id, callOptions(options)));
   }
 
-  async info(options: CallOptions = {}): Promise<JobInfo> {
+  async info(options: Input<CallOptions> = {}): Promise<JobInfo> {
     return infoOf(await this.#requests.query(`$TIDINGS.job.get.${this.id}`, "", callOptions(options)));
   }
 
-  async cancel(options: CallOptions = {}): Promise<JobInfo> {
+  async cancel(options: Input<CallOptions> = {}): Promise<JobInfo> {
     return infoOf(await this.#requests.call(`$TIDINGS.job.cancel.${this.id}`, "", callOptions(options)));
   }
 
   /** Starts a job again that has failed, expired or been cancelled. */
-  async retry(options: CallOptions = {}): Promise<JobInfo> {
+  async retry(options: Input<CallOptions> = {}): Promise<JobInfo> {
     return infoOf(await this.#requests.call(`$TIDINGS.job.retry.${this.id}`, "", callOptions(options)));
   }
 
@@ -192,12 +192,12 @@ export class JobHandle {
    * Lets a delayed job run now. A schedule starts an extra run, which the answer describes. For a running job, this
    * cancels the delay that follows its attempt. Raises `JobStateError` if the job has ended.
    */
-  async runNow(options: CallOptions = {}): Promise<JobInfo> {
+  async runNow(options: Input<CallOptions> = {}): Promise<JobInfo> {
     return infoOf(await this.#requests.call(`$TIDINGS.job.run.${this.id}`, "", callOptions(options)));
   }
 
   /** Removes a job or a schedule in any state, and returns its last description. */
-  async delete(options: CallOptions = {}): Promise<JobInfo> {
+  async delete(options: Input<CallOptions> = {}): Promise<JobInfo> {
     return infoOf(await this.#requests.call(`$TIDINGS.job.delete.${this.id}`, "", callOptions(options)));
   }
 }

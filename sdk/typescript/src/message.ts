@@ -4,7 +4,7 @@ import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
 import { decodeJson, encode } from "./encoding.js";
 import { describe, DisconnectedError, invalid, ResponderError, TooLargeError, warn } from "./errors.js";
-import { callOptions, replyOptions } from "./options.js";
+import { callOptions, type Input, replyOptions } from "./options.js";
 import { headersOf } from "./requests.js";
 import { parse, type StandardSchema } from "./schemas.js";
 import { inTraceOf, traced } from "./tracing.js";
@@ -171,7 +171,7 @@ export class Message extends Envelope {
   }
 
   /** Answers a question, which also acknowledges it. Raises `InvalidError` unless the message `expectsReply`. */
-  async reply(payload?: unknown, options: ReplyOptions = {}): Promise<void> {
+  async reply(payload?: unknown, options: Input<ReplyOptions> = {}): Promise<void> {
     const { headers: record, confirm = true, timeout, signal } = replyOptions(options);
     const connection = this.#connection;
     const topic = this.received.reply ?? "";
@@ -204,7 +204,7 @@ export class Message extends Envelope {
   }
 
   /** Acknowledges an assured message. Does nothing if the publisher does not wait for that. */
-  async ack(options: CallOptions = {}): Promise<void> {
+  async ack(options: Input<CallOptions> = {}): Promise<void> {
     const { timeout, signal } = callOptions(options);
     if (this.received.reply?.startsWith(ACK_PREFIX) && !this.#isAnswered)
       await this.reply(undefined, { timeout, signal });

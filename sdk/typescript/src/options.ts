@@ -22,6 +22,16 @@ import type { WatchOptions } from "./watch.js";
 import { checkText } from "./wire.js";
 import type { WorkerOptions } from "./worker.js";
 
+/** Options as the calls accept them, where `null` counts as not given. */
+export type Input<T> = { [Name in keyof T]: InputOf<Name, T[Name]> } | null;
+
+type InputOf<Name, Value> = Name extends "to" ? Value : Value | null | (Name extends "headers" ? HeadersInput : never);
+
+/** The forms of the option `headers`. The last one is the class that `fetch` uses. */
+export type HeadersInput = Record<string, HeaderValue> | ReadonlyMap<string, HeaderValue> | globalThis.Headers;
+
+export type HeaderValue = string | number | bigint | null | undefined;
+
 /** Returns the value to use for an option that is given, or refuses it. */
 type Reader = (value: unknown, name: string) => unknown;
 
@@ -29,17 +39,17 @@ type Reader = (value: unknown, name: string) => unknown;
 type Readers<T> = Record<keyof T, Reader>;
 
 /** Returns a function that refuses unknown options, and leaves out those that are `null`. */
-function optionsWith<T extends object>(readers: Readers<T>): (given: T | undefined) => T {
+function optionsWith<T extends object>(readers: Readers<T>): (given: Input<T> | undefined) => T {
   const known = new Map<string, Reader>(Object.entries(readers));
   return (given) => {
     if (given === undefined || given === null) return {} as T;
     const tag = tagOf(given);
     // A controller has the shape of options with a signal.
-    if (tag === "AbortController") given = { signal: (given as CallOptions).signal } as T;
+    if (tag === "AbortController") given = { signal: (given as CallOptions).signal } as Input<T> & object;
     else if (tag !== "Object")
       throw invalid(`the options must be an object with fields such as ${listOf(known)}, not of type ${tag}`);
     // Most calls need no copy, which matters for those that are made for each message.
-    let options = given;
+    let options = given as T;
     for (const name in given) {
       const read = known.get(name);
       if (!read) throw invalid(`${name} is not an option: use ${listOf(known)}`);

@@ -7,7 +7,7 @@ import { ChunkEncoder, encode, type Encoded } from "./encoding.js";
 import * as errors from "./errors.js";
 import { describe, invalid, StreamFailedError, TidingsError } from "./errors.js";
 import type { Observer } from "./link.js";
-import { callOptions } from "./options.js";
+import { callOptions, type Input } from "./options.js";
 import { parseAnswer, type Requests } from "./requests.js";
 import { waitForName } from "./stream-names.js";
 import { abortable, type CallOptions, Turns } from "./waiting.js";
@@ -108,36 +108,35 @@ export class StreamWriter implements AsyncDisposable {
   }
 
   /** Adds a chunk, and returns when the node has it. */
-  async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
-    options = callOptions(options);
+  async write(chunk: unknown, options: Input<CallOptions> = {}): Promise<void> {
+    const given = callOptions(options);
     const data = this.#encoder.encode(chunk);
-    await this.#inTurn(options, (options) => this.#request("push", data, options));
+    await this.#inTurn(given, (options) => this.#request("push", data, options));
   }
 
   /**
    * Writes every chunk of the source and finishes the stream.
    * If the source throws, the stream fails. A timeout applies to each chunk.
    */
-  async writeAll(source: AsyncIterable<unknown> | Iterable<unknown>, options: CallOptions = {}): Promise<void> {
-    options = callOptions(options);
+  async writeAll(source: AsyncIterable<unknown> | Iterable<unknown>, options: Input<CallOptions> = {}): Promise<void> {
+    const given = callOptions(options);
     try {
-      for await (const chunk of source) await this.write(chunk, options);
+      for await (const chunk of source) await this.write(chunk, given);
     } catch (error) {
       // A source that has got the signal throws an error of its own, which would hide the cause.
       if (this.#verdict) throw this.#verdict;
-      await this.fail(error, { timeout: options.timeout }).catch(() => {});
+      await this.fail(error, { timeout: given.timeout }).catch(() => {});
       throw error;
     }
-    await this.finish(options);
+    await this.finish(given);
   }
 
-  async finish(options: CallOptions = {}): Promise<void> {
-    options = callOptions(options);
-    return this.#inTurn(options, (options) => this.#end("finish", "", options));
+  async finish(options: Input<CallOptions> = {}): Promise<void> {
+    return this.#inTurn(callOptions(options), (options) => this.#end("finish", "", options));
   }
 
   /** Ends the stream so that its readers get a `StreamFailedError` with this reason. */
-  async fail(reason: unknown, options: CallOptions = {}): Promise<void> {
+  async fail(reason: unknown, options: Input<CallOptions> = {}): Promise<void> {
     try {
       await this.#end("fail", describe(reason).slice(0, 2_000), callOptions(options));
     } catch (error) {

@@ -12,7 +12,7 @@ import { isComplete } from "./history.js";
 import type { Observer } from "./link.js";
 import { Mailbox } from "./mailbox.js";
 import { Message } from "./message.js";
-import { callOptions } from "./options.js";
+import { callOptions, type Input } from "./options.js";
 import { headersOf } from "./requests.js";
 import { type CallOptions, limited } from "./waiting.js";
 import { checked } from "./wire.js";
@@ -125,24 +125,24 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
   }
 
   /** Replaces the metadata of the agent's subscriptions to this topic, and returns when every node knows it. */
-  async setMetadata(metadata: object, options: CallOptions = {}): Promise<void> {
+  async setMetadata(metadata: object, options: Input<CallOptions> = {}): Promise<void> {
     const encoded = toJson(metadata);
     await this.#announce((signal) => this.#update(signal, encoded), callOptions(options));
   }
 
   /** Returns the next message. It waits without a limit unless you give one. */
-  async receive(options?: CallOptions): Promise<Message> {
+  async receive(options?: Input<CallOptions>): Promise<Message> {
     const { value } = await this.#mailbox.next(options === undefined ? undefined : callOptions(options));
     if (!value) throw disconnected(`the subscription to ${this.topic} has ended`);
     return value;
   }
 
   /** Ends the membership. The messages that have already arrived can still be read. */
-  async leave(options: CallOptions = {}): Promise<void> {
-    options = callOptions(options);
+  async leave(options: Input<CallOptions> = {}): Promise<void> {
+    const given = callOptions(options);
     this.#connection.link.observers.delete(this.#observer);
     const left = this.#connection.drain(this.#listener).then(() => this.#end());
-    await limited(left, options, `the subscription to ${this.topic}`);
+    await limited(left, given, `the subscription to ${this.topic}`);
   }
 
   next(): Promise<IteratorResult<Message, undefined>> {

@@ -8,6 +8,7 @@ import { text } from "node:stream/consumers";
 import { type Agent, connect } from "./agent.js";
 import type { ConnectOptions } from "./dial.js";
 import { UnavailableError } from "./errors.js";
+import type { Input } from "./options.js";
 import { findProgram } from "./program.js";
 
 export interface TestNode extends AsyncDisposable {
@@ -15,7 +16,7 @@ export interface TestNode extends AsyncDisposable {
   readonly server: string;
   readonly http: string;
   /** Connects an agent, which closes when the node stops. */
-  connect(options?: Omit<ConnectOptions, "servers" | "start">): Promise<Agent>;
+  connect(options?: Input<Omit<ConnectOptions, "servers" | "start">>): Promise<Agent>;
   stop(): Promise<void>;
 }
 

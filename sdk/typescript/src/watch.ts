@@ -8,7 +8,7 @@ import { disconnected, TimeoutError } from "./errors.js";
 import type { Gap, GapOptions } from "./gaps.js";
 import type { Observer } from "./link.js";
 import { ITEMS_MAX, Mailbox } from "./mailbox.js";
-import { callOptions } from "./options.js";
+import { callOptions, type Input } from "./options.js";
 import { parseAnswer } from "./requests.js";
 import { startTimer, stopTimer, type Timer } from "./runtime.js";
 import { abortable, type CallOptions } from "./waiting.js";
@@ -75,7 +75,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
   }
 
   /** Returns the next event. It waits without a limit unless you give one. */
-  async receive(options?: CallOptions): Promise<WatchEvent> {
+  async receive(options?: Input<CallOptions>): Promise<WatchEvent> {
     const { value } = await this.#mailbox.next(options === undefined ? undefined : callOptions(options));
     if (!value) throw disconnected(`the watch of ${this.#topic} has ended`);
     return value;

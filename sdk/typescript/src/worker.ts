@@ -9,7 +9,7 @@ import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js
 import { currentHandler, Slots } from "./handlers.js";
 import type { Observer } from "./link.js";
 import { Envelope } from "./message.js";
-import { callOptions } from "./options.js";
+import { callOptions, type Input } from "./options.js";
 import { bytesOf, inspect, nextTurn, types } from "./runtime.js";
 import type { StandardSchema } from "./schemas.js";
 import type { Ties } from "./ties.js";
@@ -136,24 +136,24 @@ export class Job extends Envelope {
   }
 
   /** Adds a chunk to the output of this attempt, which others can `follow`. The job's deadline begins again. */
-  async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
-    options = callOptions(options);
+  async write(chunk: unknown, options: Input<CallOptions> = {}): Promise<void> {
+    const given = callOptions(options);
     const { link, requests, resumptions } = this.#connection;
     this.signal.throwIfAborted();
-    options.signal?.throwIfAborted();
+    given.signal?.throwIfAborted();
     if (this.#answer) throw invalid(`the attempt at the job ${this.id} has already ended`);
     const data = this.#encoder.encode(chunk);
     if (resumptions.isDetached(this)) {
       link.checkSize(data);
       this.#keep(data);
       if (this.#outputBytes <= OUTPUT_BYTES_MAX) return;
-      await limited(resumptions.outcome(this), options, `the resumption of the job ${this.id}`);
+      await limited(resumptions.outcome(this), given, `the resumption of the job ${this.id}`);
       return this.signal.throwIfAborted();
     }
     try {
       // A silent node must not fail the attempt before it can be resumed on another.
-      const timeout = options.timeout ?? (resumptions.isTracked(this) ? Infinity : undefined);
-      const request = { ...options, timeout, isImmediate: true, onSent: () => this.#keep(data) };
+      const timeout = given.timeout ?? (resumptions.isTracked(this) ? Infinity : undefined);
+      const request = { ...given, timeout, isImmediate: true, onSent: () => this.#keep(data) };
       await requests.call(`${this.#reply}.write`, data, request);
     } catch (error) {
       const isRepeated = error instanceof errors.DisconnectedError && resumptions.isDetached(this) && !this.#isGivenUp;
@@ -529,7 +529,7 @@ export class Worker implements AsyncDisposable {
   }
 
   /** Takes no more jobs, and returns when the running ones have ended. A handler must therefore not wait for it. */
-  async stop(options: CallOptions = {}): Promise<void> {
+  async stop(options: Input<CallOptions> = {}): Promise<void> {
     return limited(this.#stop(), callOptions(options), `the worker for ${this.#pattern}`);
   }
 
