@@ -13,7 +13,6 @@ mod authority;
 mod authority_key;
 mod certificate_facts;
 mod documents;
-mod former_names;
 mod identity;
 mod issuer_signatures;
 mod names;
@@ -49,9 +48,6 @@ pub use signer::{SignError, Signature, Signer};
 pub use subject::{Subject, SubjectError};
 pub use trust::{AuthoritiesError, Trust, TrustError, VerifiedCertificate};
 pub use validity::{Validity, ValidityError};
-
-#[doc(hidden)]
-pub use former_names::*;
 
 /// Runs the program in the README as a test.
 #[cfg(doctest)]

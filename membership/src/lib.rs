@@ -15,7 +15,6 @@ mod error;
 mod event;
 mod exchange;
 mod fault;
-mod former_names;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod gossip;
@@ -69,9 +68,6 @@ pub use view::topic_fingerprint::{ShownVersion, TopicFingerprint};
 pub use view::watch::{ListenerWatch, TopicWatch, Watch};
 pub use view::watch_filter::WatchFilter;
 pub use view::{Member, NodeSummary, TopicSummary, View};
-
-#[doc(hidden)]
-pub use former_names::*;
 
 /// Runs the program in the README as a test.
 #[cfg(doctest)]

@@ -17,9 +17,6 @@
 mod api;
 mod core;
 mod features;
-// `doc(hidden)` would not hide the names that it re-exports with a glob.
-#[cfg(not(doc))]
-mod former_names;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod local_cluster;
@@ -44,8 +41,6 @@ pub use core::message::Message;
 pub use core::message::headers::Headers;
 pub use core::message::sender::Sender;
 pub use features::resume_key::ResumeKey;
-#[cfg(not(doc))]
-pub use former_names::*;
 pub use local_cluster::LocalCluster;
 pub use node::Node;
 pub use node::config::Config;

@@ -21,7 +21,6 @@ mod congestion;
 mod control;
 mod dialler;
 mod dialling;
-mod former_names;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod handshake;
@@ -75,6 +74,3 @@ pub use wire::close_code::CloseCode;
 pub use wire::control::Credit;
 pub use wire::frame::{Frame, Frames};
 pub use wire::inquiry::OpenPorts;
-
-#[doc(hidden)]
-pub use former_names::*;

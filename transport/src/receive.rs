@@ -101,8 +101,4 @@ pub trait Receive: Send + Sync + 'static {
     fn change_source(&self, _after: u64) -> Pending<'_, Option<Box<dyn ChangeSource>>> {
         Box::pin(std::future::ready(None))
     }
-
-    /// Is never called. It remains so that implementations for release 0.5 still compile.
-    #[doc(hidden)]
-    fn older_link(&self) {}
 }

@@ -272,7 +272,7 @@ impl Broker {
         if publisher.congestion == Congestion::Drop {
             dispatch.full_queues.clear();
         }
-        dispatch.receipt.pressing = !dispatch.full_queues.is_empty();
+        dispatch.receipt.must_wait = !dispatch.full_queues.is_empty();
         let Receipt {
             local, nodes, held, ..
         } = dispatch.receipt;

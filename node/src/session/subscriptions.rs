@@ -82,6 +82,24 @@ impl Session {
         self.state.subscribe(&[pattern], options).remove(0)
     }
 
+    /// Like [`subscribe`](Self::subscribe), with a [tag](SubscribeOptions::tag) that its deliveries carry.
+    ///
+    /// # Errors
+    /// As [`subscribe`](Self::subscribe).
+    pub fn subscribe_tagged(
+        &self,
+        pattern: &Pattern,
+        tag: u64,
+    ) -> Result<MemberId, SubscribeError> {
+        self.subscribe_with(
+            pattern,
+            SubscribeOptions {
+                tag,
+                ..SubscribeOptions::default()
+            },
+        )
+    }
+
     /// Subscribes to many topics and patterns at once, without metadata. The results
     /// are in the order of the patterns: each has the new membership or the reason why
     /// there is none. A refusal changes nothing and does not affect the others. A

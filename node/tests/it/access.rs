@@ -8,12 +8,13 @@ use tidings::assured::{AssuredOptions, Outcome};
 use tidings::config::{Count, Time};
 use tidings::errors::{BroadcastError, OpenError, RecvError, SubscribeError};
 use tidings::{
-    Config, Delivery, Inbox, LocalCluster, Message, Node, Pattern, Session, SessionOptions,
-    SubscribeOptions, Topic,
+    Audience, Config, Delivery, Inbox, LocalCluster, Message, Node, Pattern, Session,
+    SessionOptions, SubscribeOptions, Topic,
 };
 use tokio::time::{sleep, timeout};
 
 use crate::DEADLINE;
+use crate::{for_audience, for_others};
 
 async fn node() -> Node {
     Node::start(Config::default(), None).await.unwrap()
@@ -76,12 +77,24 @@ async fn every_way_to_publish_asks_the_same_permissions() {
         let options = AssuredOptions::default();
         let results = [
             session.broadcast(message(topic)).map(drop),
-            session.broadcast_from(message(topic)).map(drop),
-            session.local_broadcast(message(topic)).map(drop),
-            session.local_broadcast_from(message(topic)).map(drop),
-            session.direct(name, message(topic)).map(drop),
-            session.direct_from(name, message(topic)).map(drop),
-            session.send_to(to, message(topic)).map(drop),
+            session
+                .broadcast_with(message(topic), for_others(Audience::Everyone))
+                .map(drop),
+            session
+                .broadcast_with(message(topic), for_audience(Audience::ThisNode))
+                .map(drop),
+            session
+                .broadcast_with(message(topic), for_others(Audience::ThisNode))
+                .map(drop),
+            session
+                .broadcast_with(message(topic), for_audience(Audience::Node(name.clone())))
+                .map(drop),
+            session
+                .broadcast_with(message(topic), for_others(Audience::Node(name.clone())))
+                .map(drop),
+            session
+                .broadcast_with(message(topic), for_audience(Audience::Member(to)))
+                .map(drop),
             session
                 .broadcast_assured(message(topic).requiring_members(0), options)
                 .map(drop),
@@ -158,7 +171,9 @@ async fn a_part_of_a_subscription_that_is_denied_is_not_delivered() {
             [Outcome::Refused],
             "told at once, and not after its time"
         );
-        publisher.send_to(member, message("end")).unwrap();
+        publisher
+            .broadcast_with(message("end"), for_audience(Audience::Member(member)))
+            .unwrap();
         for expected in ["kb.open", "end"] {
             let delivery = timeout(DEADLINE, inbox.recv()).await.unwrap().unwrap();
             let Delivery::Message { message, .. } = delivery else {
@@ -218,7 +233,9 @@ async fn a_change_of_permissions_counts_at_once_for_all_sessions() {
         received(&mut inbox);
         let (other, _inbox) = node.session(SessionOptions::default()).unwrap();
         for topic in ["b.x", "a.no", "a.yes"] {
-            other.local_broadcast(message(topic)).unwrap();
+            other
+                .broadcast_with(message(topic), for_audience(Audience::ThisNode))
+                .unwrap();
         }
         assert_eq!(received(&mut inbox), ["a.yes"]);
     }
@@ -335,7 +352,7 @@ async fn an_identity_sees_nothing_or_its_own_scope_or_everything() {
             "{sight:?}"
         );
         assert_eq!(
-            asked.map(|scope| node.shows(&access, &home, scope).is_ok()),
+            asked.map(|scope| node.may_see(&access, &home, scope).is_ok()),
             sees
         );
     }
@@ -347,7 +364,7 @@ async fn describing_a_topic_needs_publish_permission_and_can_be_denied() {
     let node = node().await;
     let lets = |permissions, topic: &str| {
         let topic: Topic = topic.parse().unwrap();
-        node.lets_describe(&Access::new("a", permissions), &topic)
+        node.may_describe(&Access::new("a", permissions), &topic)
             .is_ok()
     };
     assert!(lets(only(&["a"], &[]), "a") && !lets(only(&["a"], &[]), "b"));

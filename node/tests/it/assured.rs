@@ -12,13 +12,14 @@ use tidings::config::{Count, MailboxConfig, Net, Overflow, Seed, SystemNet, Time
 use tidings::errors::BroadcastError;
 use tidings::identity::{Authority, Validity};
 use tidings::{
-    AgentName, Config, Delivery, Identity, Inbox, MemberId, Message, Node, Pattern, Session,
-    SessionOptions, SubscribeOptions,
+    AgentName, Audience, Config, Delivery, Identity, Inbox, MemberId, Message, Node, Pattern,
+    Session, SessionOptions, SubscribeOptions,
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::DEADLINE;
 use crate::clock::SteadyClock;
+use crate::for_audience;
 use crate::support::{cluster, until};
 
 /// Longer than any step takes, unless the test fails.
@@ -442,9 +443,13 @@ async fn a_message_to_a_member_reaches_only_it_and_in_order_on_any_node() {
         let second = one.session.subscribe(&"*".parse().unwrap()).unwrap();
         shows(here, 3).await;
         publisher.broadcast(message("all")).unwrap();
-        let receipt = publisher.send_to(one.member, message("one")).unwrap();
+        let receipt = publisher
+            .broadcast_with(message("one"), for_audience(Audience::Member(one.member)))
+            .unwrap();
         assert_eq!(receipt.local + receipt.nodes, 1);
-        publisher.send_to(second, message("second")).unwrap();
+        publisher
+            .broadcast_with(message("second"), for_audience(Audience::Member(second)))
+            .unwrap();
         publisher.broadcast(message("all")).unwrap();
         let mut texts = Vec::new();
         while texts.iter().filter(|text| *text == "all").count() < 4 {
@@ -479,13 +484,17 @@ async fn sending_to_an_unknown_or_departed_member_is_an_error() {
         (MemberId::from_bytes([1; 16]), message(1)),
         (agent.member, elsewhere),
     ] {
-        let refused = publisher.send_to(member, message).unwrap_err();
+        let refused = publisher
+            .broadcast_with(message, for_audience(Audience::Member(member)))
+            .unwrap_err();
         assert_matches!(refused, BroadcastError::UnknownMember { .. });
     }
     let member = agent.member;
     agent.session.unsubscribe(member).unwrap();
     shows(here, 0).await;
-    let gone = publisher.send_to(member, message(1)).unwrap_err();
+    let gone = publisher
+        .broadcast_with(message(1), for_audience(Audience::Member(member)))
+        .unwrap_err();
     let told = gone.to_string();
     assert!(
         told.contains(&member.to_string()) && told.contains("has left"),

@@ -31,7 +31,7 @@ fn received(inbox: &mut Inbox) -> Vec<String> {
 
 /// Publishes to more subscribers than a thread has parcels, and overflows some of their mailboxes.
 /// Returns the receipts, and what each subscriber gets.
-async fn outcome(is_burst: bool) -> (Vec<Receipt>, Vec<Vec<String>>) {
+async fn outcome(is_burst: bool) -> (Vec<[usize; 4]>, Vec<Vec<String>>) {
     let node = Node::start(Config::default(), None).await.unwrap();
     let subscribe = |number: usize| {
         let mut options = SessionOptions::default();
@@ -55,10 +55,8 @@ async fn outcome(is_burst: bool) -> (Vec<Receipt>, Vec<Vec<String>>) {
         _ => publish(&publisher, number % 7, number, Audience::Everyone),
     });
     // A burst may learn a few messages later that it should wait.
-    let counts = receipts.map(|mut receipt| {
-        receipt.pressing = false;
-        receipt
-    });
+    let counts =
+        receipts.map(|receipt| [receipt.local, receipt.nodes, receipt.held, receipt.dropped]);
     let counts = counts.collect();
     drop(burst);
     let inboxes = subscribers.iter_mut().map(|(_, inbox, _)| received(inbox));

@@ -11,7 +11,7 @@ use tidings::config::{ConfigError, Count, MailboxConfig, Net, Overflow, Seed, Sy
 use tidings::errors::{RecvError, StartError};
 use tidings::identity::{Authority, Validity};
 use tidings::{
-    Config, Delivery, Identity, Inbox, Message, Node, Pattern, Receipt, Scope, Session,
+    Audience, Config, Delivery, Identity, Inbox, Message, Node, Pattern, Receipt, Scope, Session,
     SessionOptions, Topic,
 };
 use tokio::time::timeout;
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use crate::DEADLINE;
 use crate::clock::SteadyClock;
 use crate::support::{open_session, until};
+use crate::{for_audience, for_others};
 
 struct Cluster {
     authority: Authority,
@@ -230,16 +231,33 @@ async fn each_way_to_publish_reaches_only_its_own_recipients() {
     let publisher = &inboxes[0].0;
     let names: Vec<_> = cluster.nodes.iter().map(|n| n.name().clone()).collect();
     let reached = |receipt: Receipt| (receipt.local, receipt.nodes);
-    let receipt = publisher.local_broadcast(message("t", "local")).unwrap();
+    let receipt = publisher
+        .broadcast_with(message("t", "local"), for_audience(Audience::ThisNode))
+        .unwrap();
     assert_eq!(reached(receipt), (1, 0));
-    let receipt = publisher.broadcast_from(message("t", "others")).unwrap();
+    let receipt = publisher
+        .broadcast_with(message("t", "others"), for_others(Audience::Everyone))
+        .unwrap();
     assert_eq!(reached(receipt), (0, 2));
-    let receipt = publisher.direct(&names[1], message("t", "direct")).unwrap();
+    let receipt = publisher
+        .broadcast_with(
+            message("t", "direct"),
+            for_audience(Audience::Node(names[1].clone())),
+        )
+        .unwrap();
     assert_eq!(reached(receipt), (0, 1));
-    let receipt = publisher.direct(&names[0], message("t", "own")).unwrap();
+    let receipt = publisher
+        .broadcast_with(
+            message("t", "own"),
+            for_audience(Audience::Node(names[0].clone())),
+        )
+        .unwrap();
     assert_eq!(reached(receipt), (1, 0));
     let error = publisher
-        .direct(&"n9".parse().unwrap(), message("t", "x"))
+        .broadcast_with(
+            message("t", "x"),
+            for_audience(Audience::Node("n9".parse().unwrap())),
+        )
         .unwrap_err();
     assert_eq!(error.to_string(), "no live node is called n9");
     publisher.broadcast(message("t", "end")).unwrap();

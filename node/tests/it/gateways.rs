@@ -7,7 +7,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tidings::config::Count;
 use tidings::gateway::{Call, CallError};
-use tidings::{GATEWAY_QUESTION_BYTES_MAX, LocalCluster, Node};
+use tidings::{LocalCluster, Node};
 use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::timeout;
 
@@ -133,47 +133,21 @@ async fn call_or_answer_beyond_the_memory_budget_is_refused() {
     cluster.leave().await;
 }
 
-async fn ask(from: &Node, to: &Node, gateway: &str, question: &str, wait: Duration) -> String {
-    let question = question.as_bytes().to_vec();
-    let asked = from.ask_gateway(to.name(), to.incarnation(), gateway, question, wait);
-    match timeout(DEADLINE, asked).await.expect("an answer in time") {
-        Ok(answer) => String::from_utf8(answer.into()).unwrap(),
-        Err(CallError::Unreachable { .. }) => "unreachable".into(),
-        Err(CallError::NotUnderstood { .. }) => "not understood".into(),
-        Err(error) => error.to_string(),
-    }
-}
-
 #[tokio::test]
-async fn untyped_questions_of_earlier_releases_are_answered() {
+async fn call_fails_without_a_receiver_or_a_link() {
     let cluster = LocalCluster::start(2).await.unwrap();
     cluster.joined(DEADLINE).await.unwrap();
     let [here, there] = cluster.nodes() else {
         panic!("there are two");
     };
-    let mut questions = there.gateway_questions("echo");
-    let answerer = there.clone();
-    there.spawn(async move {
-        while let Some(question) = questions.next().await {
-            assert_ne!(question.node, *answerer.name());
-            let body = question.body.clone();
-            if body != "?" {
-                question.answer(body);
-            }
-        }
-    });
     for wait in [Duration::ZERO, Duration::from_secs(1)] {
-        assert_eq!(ask(here, there, "echo", "hello", wait).await, "hello");
-        assert_eq!(ask(here, there, "echo", "?", wait).await, "not understood");
-        let other = ask(here, there, "other", "hello", wait).await;
-        assert_eq!(other, "not understood");
-        let long = "x".repeat(GATEWAY_QUESTION_BYTES_MAX + 1);
-        let refused = ask(here, there, "echo", &long, wait).await;
-        assert!(refused.contains("the limit is"), "{refused}");
-        assert_eq!(ask(here, here, "echo", "me", wait).await, "unreachable");
+        let unserved = call(here, there, Repeat(text(1), 1), wait).await;
+        assert_matches!(unserved, Err(CallError::NotUnderstood { .. }));
+        let to_itself = call(here, here, Repeat(text(1), 1), wait).await;
+        assert_matches!(to_itself, Err(CallError::Unreachable { .. }));
     }
     there.leave().await;
-    let gone = ask(here, there, "echo", "hello", Duration::ZERO).await;
-    assert_eq!(gone, "unreachable");
+    let gone = call(here, there, Repeat(text(1), 1), Duration::ZERO).await;
+    assert_matches!(gone, Err(CallError::Unreachable { .. }));
     cluster.leave().await;
 }

@@ -45,3 +45,15 @@ use std::time::Duration;
 
 /// The longest time that a test waits for an outcome. Only a failing test waits that long.
 const DEADLINE: Duration = Duration::from_secs(60);
+
+fn for_audience(to: tidings::Audience) -> tidings::BroadcastOptions {
+    tidings::BroadcastOptions {
+        to,
+        skip_own: false,
+    }
+}
+
+/// Returns the options of a message that skips the publisher's own subscriptions.
+fn for_others(to: tidings::Audience) -> tidings::BroadcastOptions {
+    tidings::BroadcastOptions { to, skip_own: true }
+}

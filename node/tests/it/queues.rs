@@ -14,14 +14,15 @@ use tidings::errors::RecvError;
 use tidings::gateway::ClientListeners;
 use tidings::requests::RequestError;
 use tidings::{
-    Delivery, Headers, Inbox, LocalCluster, MemberId, Message, Node, Session, SessionOptions,
-    SubscribeOptions,
+    Audience, Delivery, Headers, Inbox, LocalCluster, MemberId, Message, Node, Session,
+    SessionOptions, SubscribeOptions,
 };
 use tokio::time::{sleep, timeout};
 
 use crate::DEADLINE;
 use crate::clock::SteadyClock;
 use crate::support::{cluster, open_session};
+use crate::{for_audience, for_others};
 
 fn join(session: &Session, pattern: &str, queue: &str) -> MemberId {
     let options = SubscribeOptions {
@@ -214,7 +215,9 @@ async fn a_member_that_skips_its_own_messages_leaves_them_to_its_group() {
         join(session, "end", "");
     }
     for number in 0..20 {
-        let receipt = publisher.broadcast_from(message("job", number)).unwrap();
+        let receipt = publisher
+            .broadcast_with(message("job", number), for_others(Audience::Everyone))
+            .unwrap();
         assert_eq!(receipt.local, 1);
     }
     publisher.broadcast(message("end", "")).unwrap();
@@ -420,7 +423,10 @@ async fn a_message_to_one_node_reaches_one_member_of_each_group_there() {
     let (publisher, _inbox) = open_session(&nodes[0]);
     for topic in ["job", "end"] {
         publisher
-            .direct(nodes[1].name(), message(topic, ""))
+            .broadcast_with(
+                message(topic, ""),
+                for_audience(Audience::Node(nodes[1].name().clone())),
+            )
             .unwrap();
     }
     assert_eq!(texts(&mut inbox).await.len(), 3);

@@ -58,9 +58,6 @@ use tidings::monitoring::Resource;
 use transport::peer::Peer;
 use transport::tls::Tls;
 pub use transport::tls::TlsError;
-/// The former name.
-#[doc(hidden)]
-pub use transport::unix_socket::UnixSocketListener as UnixDoor;
 pub use transport::unix_socket::UnixSocketListener;
 use transport::web_socket;
 pub(crate) use transport::web_socket::{Upgrade, WebSocket};

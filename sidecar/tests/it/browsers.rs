@@ -2,7 +2,7 @@
 
 use reqwest::{Method, RequestBuilder};
 use tidings::config::Count;
-use tidings_sidecar::{GatewayConfig, HttpConfig};
+use tidings_servers::{GatewayConfig, HttpConfig};
 
 use crate::http::HttpServer;
 use crate::test_gateway::TestGateway;

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use serde_json::Value;
 use tidings::config::Time;
 use tidings::{LocalCluster, Node, Pattern, Scope};
-use tidings_sidecar::{Config, GatewayConfig};
+use tidings_servers::{Config, GatewayConfig};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

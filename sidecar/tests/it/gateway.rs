@@ -20,7 +20,7 @@ use futures::StreamExt;
 use serde_json::{Value, json};
 use tidings::config::{Count, Time};
 use tidings::{LocalCluster, Message, Pattern, Scope, SessionOptions};
-use tidings_sidecar::{Config, GatewayConfig, HttpConfig, http};
+use tidings_servers::{Config, GatewayConfig, HttpConfig, http};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};

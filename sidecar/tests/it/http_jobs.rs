@@ -4,8 +4,8 @@ use reqwest::{RequestBuilder, Response};
 use serde_json::{Value, json};
 use tidings::config::Count;
 use tidings::jobs::JobsConfig;
-use tidings_sidecar::auth::hash_token;
-use tidings_sidecar::{Config, Sidecar};
+use tidings_servers::auth::hash_token;
+use tidings_servers::{Config, Sidecar};
 use tokio::time::timeout;
 
 use crate::DEADLINE;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidings::config::{Count, Time};
 use tidings::{Config, Inbox, Message, Session, SessionOptions};
-use tidings_sidecar::HttpConfig;
+use tidings_servers::HttpConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings::config::{Count, Limits, MailboxConfig, Overflow};
 use tidings::{Config, Delivery, Inbox, Metadata, Pattern, Scope, Session, SessionOptions};
-use tidings_sidecar::HttpConfig;
+use tidings_servers::HttpConfig;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};

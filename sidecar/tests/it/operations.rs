@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
-use tidings_sidecar::GatewayConfig;
+use tidings_servers::GatewayConfig;
 
 use crate::DEADLINE;
 use crate::client::Client;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use tidings::{Config, Node, Pattern, Scope};
-use tidings_sidecar::gateway::{Clients, Gateway, UnixSocketListener};
-use tidings_sidecar::{FileMode, GatewayConfig, HttpConfig, http};
+use tidings_servers::gateway::{Clients, Gateway, UnixSocketListener};
+use tidings_servers::{FileMode, GatewayConfig, HttpConfig, http};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 

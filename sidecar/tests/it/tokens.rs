@@ -11,8 +11,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tidings::config::{Net, SystemNet, Time};
 use tidings::{Inbox, Node, Session, SessionOptions};
-use tidings_sidecar::auth::{IdentitiesConfig, TokenKeysConfig, hash_token};
-use tidings_sidecar::{Config, Sidecar};
+use tidings_servers::auth::{IdentitiesConfig, TokenKeysConfig, hash_token};
+use tidings_servers::{Config, Sidecar};
 
 use crate::client::Client;
 

@@ -17,16 +17,14 @@ pub struct Receipt {
     /// Subscriptions on this node, and other nodes, for which the message was dropped
     /// because there was no room. They are counted in [`Stats`](crate::monitoring::Stats).
     pub dropped: usize,
-    /// The same as [`must_wait`](Self::must_wait).
-    #[doc(hidden)]
-    pub pressing: bool,
+    pub(crate) must_wait: bool,
 }
 
 impl Receipt {
     /// Whether the publisher should wait for [room](crate::Session::room) before its
     /// next message, so that none has to be dropped.
     pub fn must_wait(&self) -> bool {
-        self.pressing
+        self.must_wait
     }
 }
 

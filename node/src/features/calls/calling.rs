@@ -49,10 +49,6 @@ pub enum CallError {
         /// The node.
         node: NodeId,
     },
-    /// Only the former method `ask_gateway` returns this.
-    #[doc(hidden)]
-    #[error("a question of {bytes} bytes, the limit is {CALL_BYTES_MAX}")]
-    TooLarge { bytes: usize },
 }
 
 /// One call to an incarnation of another node.

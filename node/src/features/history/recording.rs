@@ -113,7 +113,7 @@ impl Recording<'_> {
         state.announce(key);
         if histories.backlog.add(bytes) {
             dispatch.full_queues.push(histories.backlog.clone());
-            dispatch.receipt.pressing = true;
+            dispatch.receipt.must_wait = true;
         }
         drop(state);
         histories.recorded.notify_one();

@@ -149,7 +149,7 @@ async fn an_answer_finds_a_client_that_has_moved_from_a_node_that_drains() {
     question.reply_to = Some("_INBOX.x.1".parse().unwrap());
     asker.broadcast(question).unwrap();
     let question = timeout(DEADLINE, questions.recv()).await.unwrap().unwrap();
-    drains.open_door(ClientListeners::default().draining());
+    drains.announce_listeners(ClientListeners::default().draining());
     drop((asker, inbox));
     let (moved, mut inbox) = open_session(takes);
     join(&moved, "_INBOX.x.*", "");

@@ -1,3 +1,5 @@
+use tidings::{Audience, BroadcastOptions};
+
 use super::*;
 
 /// The permissions of each caller, by the way in which it uses the node.
@@ -279,14 +281,34 @@ async fn by_library(server: &mut TestServer, who: &str, operation: &str) -> char
     let assured =
         |topic: &str| session.broadcast_assured(message(topic), AssuredOptions::default());
     let outcome = match operation {
-        "publish to here" => published(session.local_broadcast(message("work.a")).map(drop)),
-        "publish to node" => published(session.direct(node.name(), message("work.a")).map(drop)),
-        "publish to member" => {
-            published(session.send_to(server.member, message("work.a")).map(drop))
-        }
+        "publish to here" => published(
+            session
+                .broadcast_with(message("work.a"), for_audience(Audience::ThisNode))
+                .map(drop),
+        ),
+        "publish to node" => published(
+            session
+                .broadcast_with(
+                    message("work.a"),
+                    for_audience(Audience::Node(node.name().clone())),
+                )
+                .map(drop),
+        ),
+        "publish to member" => published(
+            session
+                .broadcast_with(
+                    message("work.a"),
+                    for_audience(Audience::Member(server.member)),
+                )
+                .map(drop),
+        ),
         "publish assured" => published(assured("work.a").map(drop)),
         "other assured" => published(assured("other").map(drop)),
-        "other to here" => published(session.local_broadcast(message("other")).map(drop)),
+        "other to here" => published(
+            session
+                .broadcast_with(message("other"), for_audience(Audience::ThisNode))
+                .map(drop),
+        ),
         "presence" | "barrier" => {
             let outcome = subscribed("work.a");
             let updated = session.update_all(&"work.a".parse().unwrap(), Default::default());
@@ -366,4 +388,11 @@ async fn permissions_are_the_same_on_every_listener() {
     let stats = closed.sidecar.node().stats();
     assert!(stats.denied_publish > 20 && stats.denied_subscribe > 10 && stats.denied_view > 5);
     assert!(closed.sidecar.identities().failures() > 30);
+}
+
+fn for_audience(to: Audience) -> BroadcastOptions {
+    BroadcastOptions {
+        to,
+        ..BroadcastOptions::default()
+    }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings::Identity;
-use tidings_sidecar::{Config, Sidecar};
+use tidings_servers::{Config, Sidecar};
 use tokio::time::Instant;
 
 use super::process::{Node, complaint, path, printed, tidings};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 
 use super::certificates::Ca;
 use super::process::{Node, complaint, lines, output, own_ip, path, printed, tidings};

@@ -14,7 +14,7 @@ use rmcp::service::{ClientLifecycleMode, ClientServiceExt, RoleClient, RunningSe
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 

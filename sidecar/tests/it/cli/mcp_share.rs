@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 
 use super::process::{Node, Running, complaint, path, printed, tidings, until};
 use super::start::User;

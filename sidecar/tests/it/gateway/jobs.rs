@@ -4,8 +4,8 @@ mod pauses;
 
 use futures::FutureExt;
 use tidings::jobs::{JobError, JobId, JobOptions, JobState};
-use tidings_sidecar::Sidecar;
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::Sidecar;
+use tidings_servers::auth::hash_token;
 
 use super::agent::{Agent, Received, publish};
 use super::*;

@@ -1,7 +1,7 @@
 //! Refusals, receipts and collected answers, which a client can connect with the call that caused them.
 
-use tidings_sidecar::Sidecar;
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::Sidecar;
+use tidings_servers::auth::hash_token;
 
 use super::agent::{Agent, publish};
 use super::*;

@@ -5,8 +5,8 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use async_nats::ConnectOptions;
-use tidings_sidecar::gateway::UnixSocketListener;
-use tidings_sidecar::{Config, FileMode, GatewayConfig, Sidecar, SidecarError};
+use tidings_servers::gateway::UnixSocketListener;
+use tidings_servers::{Config, FileMode, GatewayConfig, Sidecar, SidecarError};
 use tokio::net::UnixStream;
 
 use crate::client::Client;

@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use async_nats::ConnectOptions;
 use futures::StreamExt;
 use tidings::config::{Count, Time};
-use tidings_sidecar::{Config, GatewayConfig, Sidecar};
+use tidings_servers::{Config, GatewayConfig, Sidecar};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::Value;
 use tidings::{LocalCluster, Message, SessionOptions};
-use tidings_sidecar::{Config, Sidecar};
+use tidings_servers::{Config, Sidecar};
 use tokio::time::{Instant, sleep};
 
 use super::process::{Node, Running, complaint, own_ip, printed, tidings, until};

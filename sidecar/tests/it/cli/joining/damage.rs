@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 
 use super::{Machines, set_up, stop};
 use crate::cli::certificates::has_links;

@@ -2,12 +2,32 @@ use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidings::config::{Net, SystemNet};
+use tidings::gateway::{Call, CallBody};
 use tidings::{Config, Identity};
 
 use super::{Machines, set_up, stop};
 use crate::cli::certificates::{expiry, has_links, metric};
 use crate::cli::process::{Node, output, printed, text, until};
+
+/// A member's call for its next certificate, whatever its body is.
+struct Renew;
+
+impl Call for Renew {
+    const NAME: &str = "renew";
+    type Answer = serde_json::Value;
+}
+
+impl CallBody for Renew {
+    fn to_body(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn from_body(_: Bytes) -> Option<Self> {
+        Some(Self)
+    }
+}
 
 fn not_after(machines: &Machines, number: u16) -> Duration {
     let identity = Identity::load(&machines.tls(number, "")).unwrap();
@@ -53,10 +73,10 @@ async fn member_that_repeats_the_old_certificate_does_not_silence_the_warning() 
     let identity = Identity::load(&machines.tls(3, "")).unwrap();
     let liar = tidings::Node::start(config, Some(identity)).await.unwrap();
     let old = fs::read_to_string(machines.tls(2, "node.pem")).unwrap();
-    let mut questions = liar.gateway_questions("renew");
+    let mut calls = liar.calls::<Renew>();
     liar.spawn(async move {
-        while let Some(question) = questions.next().await {
-            question.answer(serde_json::json!({ "Ok": old }).to_string());
+        while let Some((Renew, caller)) = calls.next().await {
+            caller.answer(&serde_json::json!({ "Ok": old }));
         }
     });
     let mut second = machines.run(2);

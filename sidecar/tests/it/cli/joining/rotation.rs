@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use serde_json::Value;
 use tidings::Identity;
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 use tokio::time::{sleep, timeout};
 
 use super::{Machines, doctor_says, is_refused, set_up, stop};

@@ -4,7 +4,7 @@ use std::fs;
 
 use tidings::history::Retention;
 use tidings::{LocalCluster, Message, SessionOptions};
-use tidings_sidecar::{Config, Sidecar};
+use tidings_servers::{Config, Sidecar};
 
 use super::*;
 

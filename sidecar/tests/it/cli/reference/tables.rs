@@ -5,7 +5,7 @@ use std::fs;
 
 use serde_json::Value;
 use tidings::config::LinkOptions;
-use tidings_sidecar::Config;
+use tidings_servers::Config;
 
 use super::doc_comments::{self, Item, Member};
 use super::in_repository;

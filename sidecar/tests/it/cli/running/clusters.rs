@@ -261,7 +261,7 @@ fn dev_runs_a_cluster_and_tells_how_to_reach_it() {
 
 #[test]
 fn publisher_learns_how_many_got_the_message_without_a_right_to_see_them() {
-    let token = tidings_sidecar::auth::hash_token("blind");
+    let token = tidings_servers::auth::hash_token("blind");
     let pair = Pair::start(&format!(
         "[[identities]]\nname = 'guest'\nrole = 'all'\nanonymous = true\n\
          [[identities]]\nname = 'blind'\nrole = 'blind'\ntoken = '{token}'\n\

@@ -6,7 +6,7 @@ mod token_keys;
 use std::fs;
 
 use tidings::identity::Document;
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 use tokio::time::Instant;
 
 use super::certificates::{Ca, addr};

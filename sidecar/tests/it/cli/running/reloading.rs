@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 
 use rustix::process::Signal;
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 
 use super::alerts::metrics;
 use crate::cli::certificates::{Ca, addr, has_links};

@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 
 use super::process::{Node, Running, complaint, path, tidings};
 use crate::client::Client;

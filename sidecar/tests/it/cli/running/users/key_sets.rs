@@ -3,8 +3,8 @@
 use futures::future::join_all;
 use rustix::process::Signal;
 use tidings::config::Time;
-use tidings_sidecar::auth::TokenKeysConfig;
-use tidings_sidecar::{Config, Sidecar};
+use tidings_servers::auth::TokenKeysConfig;
+use tidings_servers::{Config, Sidecar};
 use tokio::time::Instant;
 
 use super::super::certificates::metric;

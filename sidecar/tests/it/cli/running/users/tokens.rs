@@ -1,6 +1,6 @@
 //! The shapes of tokens and keys that providers issue, and the warnings about their settings.
 
-use tidings_sidecar::auth::hash_token;
+use tidings_servers::auth::hash_token;
 
 use super::provider::set_of;
 use super::*;
