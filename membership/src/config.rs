@@ -44,8 +44,6 @@ pub struct Config {
     /// `interval` to 1 min, but a node always gets five intervals. Choose more than the longest pause
     /// of a healthy node. Beyond 32 nodes, the time grows with the square root of their number.
     pub silence_min: Time<0, 60_000>,
-    /// Has no effect. The node accepts it so that earlier settings still load.
-    pub heartbeat_nodes_max: Count<1, 1_024>,
     /// How long the view lists a node that is down or has left. Default 10 min, at most 1 day, at least 1 s,
     /// eight intervals and `silence_min`. It lists at most 2,048 nodes that are down and 256 that have left,
     /// so a long time costs little. Afterwards only the address book remembers the node.
@@ -143,7 +141,6 @@ impl Default for Config {
             interval: Time::of_ms::<250>(),
             coalesce: Time::of_ms::<1>(),
             silence_min: Time::of_ms::<1_000>(),
-            heartbeat_nodes_max: Count::of::<16>(),
             dead_node_grace: Time::of_ms::<600_000>(),
             rejoin_interval: Time::of_ms::<1_000>(),
             buckets: Count::of::<128>(),

@@ -501,7 +501,6 @@ impl Membership {
             faults: counters.faults(),
             values_malformed: counters.values_malformed.load(Relaxed),
             eager_rounds: counters.eager_rounds.load(Relaxed),
-            restarts: 0,
             nodes_live: 1 + view.remote.len(),
             nodes_gone: view.gone.len(),
             memberships_local,

@@ -27,8 +27,6 @@ pub struct Stats {
     pub values_malformed: u64,
     /// Updates that this node sent to its peers without waiting for a gossip round.
     pub eager_rounds: u64,
-    /// Always 0. Earlier releases restarted gossip after a failure.
-    pub restarts: u64,
     /// Live nodes, including this one.
     pub nodes_live: usize,
     /// Known nodes that are not live.

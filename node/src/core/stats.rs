@@ -108,10 +108,6 @@ stats! {
     spans_dropped,
     /// Frames from peers that were not valid messages.
     dropped_malformed,
-    /// Always 0. It remains for programs that were written for earlier releases.
-    announcements_sent,
-    /// Always 0, like `announcements_sent`.
-    announcements_received,
 }
 
 impl Counters {

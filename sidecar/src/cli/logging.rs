@@ -154,28 +154,8 @@ fn directive(text: &str) -> anyhow::Result<String> {
         "{level:?} is not a level: use error, warn, info, debug, trace or off, \
          or a filter such as info,tidings=debug"
     );
-    let directive = target.map_or_else(|| level.clone(), |target| format!("{target}={level}"));
-    let moved = FORMER_TARGETS.iter().find_map(|(former, present)| {
-        let rest = directive.strip_prefix(former)?;
-        Some(format!("{present}{rest}"))
-    });
-    Ok(moved.unwrap_or(directive))
+    Ok(target.map_or_else(|| level.clone(), |target| format!("{target}={level}")))
 }
-
-/// The target of a log line is the path of its module. Filters may still name a module by the path
-/// that it had in an earlier release. The first matching entry applies.
-const FORMER_TARGETS: [(&str, &str); 7] = [
-    ("tidings::access", "tidings::core::access"),
-    ("tidings::last_values", "tidings::features::last_values"),
-    ("tidings::policy", "tidings::node::policy"),
-    ("tidings::cli::systemd", "tidings::cli::run::systemd"),
-    (
-        "tidings_sidecar::gateway::close_reason",
-        "tidings_servers::gateway::transport::close_reason",
-    ),
-    ("tidings_sidecar::tls_dir", "tidings_servers::tls::reload"),
-    ("tidings_sidecar", "tidings_servers"),
-];
 
 #[cfg(test)]
 mod tests {
@@ -201,20 +181,6 @@ mod tests {
         same("'Warning'", "warn");
         same("info, tidings=WARNING", "info,tidings=warn");
         same("DEBUG", "debug");
-    }
-
-    #[test]
-    fn a_filter_may_name_a_module_by_its_former_path() {
-        for (asked, applied) in [
-            ("tidings_sidecar", "tidings_servers"),
-            ("tidings_sidecar::auth=off", "tidings_servers::auth=off"),
-            (
-                "tidings_sidecar::tls_dir=warn",
-                "tidings_servers::tls::reload=warn",
-            ),
-        ] {
-            assert_eq!(directive(asked).unwrap(), applied);
-        }
     }
 
     #[test]

@@ -1,9 +1,6 @@
 use bytesize::ByteSize;
-use reqwest::Url;
 use serde_json::{Map, Value as Json};
-use tidings_servers::address::{
-    Address, AddressProblem, AddressRules, Scheme, list_items, unquoted,
-};
+use tidings_servers::address::{Address, AddressRules, Scheme, list_items, unquoted};
 
 use super::known::unknown_key;
 use super::pasted::explained;
@@ -43,10 +40,6 @@ pub(crate) fn convert(key: &str, value: &Json, default: &Json) -> Result<Json, S
             None => wrong("a list of texts"),
         },
         (_, Json::String(text)) => Ok(unquoted(text).into()),
-        // For compatibility, the number 1.0 becomes the text `1`.
-        (_, Json::Number(number)) if number.is_f64() => {
-            Ok(number.as_f64().unwrap_or_default().to_string().into())
-        }
         (_, Json::Number(_) | Json::Bool(_)) => Ok(value.to_string().into()),
         (_, Json::Array(_) | Json::Object(_)) => wrong("a text"),
     }
@@ -144,13 +137,7 @@ fn convert_address(
         }),
         [word] if default == AUTO && word.eq_ignore_ascii_case(AUTO) => Ok(AUTO.into()),
         items if is_list && (!items.is_empty() || value.is_array()) => {
-            let parse = |item: &String| match Address::parse(item, rules) {
-                Err(error) if key == "seeds" && error.problem == AddressProblem::Number => {
-                    Address::parse(&expand_ipv4(item).ok_or(error)?, rules)
-                }
-                parsed => parsed,
-            };
-            let addresses = items.iter().map(parse);
+            let addresses = items.iter().map(|item| Address::parse(item, rules));
             let texts = addresses.map(|address| Ok(Json::from(address?.host_and_port())));
             texts.collect::<Result<Json, _>>().map_err(problem)
         }
@@ -163,13 +150,6 @@ fn convert_address(
             rules.example
         )),
     }
-}
-
-/// Writes out a short IPv4 address with a port, such as `127.1:7000`, as resolvers read it.
-fn expand_ipv4(text: &str) -> Option<String> {
-    let (host, port) = text.rsplit_once(':')?;
-    let url = Url::parse(&format!("http://{host}")).ok()?;
-    Some(format!("{}:{port}", url.host_str()?))
 }
 
 /// The settings whose values an error must not quote.

@@ -4,7 +4,6 @@ use anyhow::{Context, anyhow, ensure};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use tidings_servers::auth::{Identities, IdentitiesConfig, TokenKeysConfig};
-use toml::de::DeTable;
 
 use super::convert::convert as convert_value;
 use super::known::WITHOUT_DEFAULT;
@@ -45,20 +44,13 @@ pub(crate) fn read_toml(path: &Path) -> anyhow::Result<Json> {
         anyhow!("in {source} line {line}: {}{hint}", error.message())
     })?;
     expand_short_forms(&mut values).map_err(|problem| anyhow!("in {source}: {problem}"))?;
-    if let Some(mode) = values.pointer_mut("/gateway/unix_mode")
-        && let Some(digits) = mode_digits(&text)
-    {
-        *mode = digits.into();
-    }
+    // As numbers, `660` and `0o660` differ, although they mean the same mode.
+    let mode = values.pointer("/gateway/unix_mode");
+    ensure!(
+        !mode.is_some_and(Json::is_number),
+        "in {source}: gateway.unix_mode needs quotes, as in \"0660\""
+    );
     Ok(values)
-}
-
-/// Returns the digits of a `gateway.unix_mode` without quotes. Its value would not do, because `660`
-/// and `0o660` are the same mode and different numbers.
-fn mode_digits(text: &str) -> Option<String> {
-    let table = DeTable::parse(text).ok()?.into_inner();
-    let mode = table.get("gateway")?.get_ref().get("unix_mode")?;
-    Some(mode.get_ref().as_integer()?.as_str().to_owned())
 }
 
 /// Returns the identities, roles and rates among the values of a file, if they are valid.

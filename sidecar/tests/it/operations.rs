@@ -134,16 +134,6 @@ async fn argument_that_is_given_twice_is_refused() {
 }
 
 #[tokio::test]
-async fn released_subject_takes_its_arguments_as_an_array() {
-    let node = Interfaces::start().await;
-    assert_eq!(
-        node.nats("job.change", r#"["cancel", "7", null, true]"#)
-            .await["count"],
-        1
-    );
-}
-
-#[tokio::test]
 async fn answer_announces_that_an_unread_body_closes_the_connection() {
     let node = Interfaces::start().await;
     let mut caller = Client::open(node.http).await;

@@ -22,9 +22,6 @@ pub struct CheckupAnswer {
     pub certificate: Option<CertificateAnswer>,
     /// Its wall clock, in seconds since the Unix epoch.
     pub now_unix: u64,
-    /// Always empty. It remains for programs that were written for release 0.4.
-    #[serde(default)]
-    pub too_old_for_policy: Vec<NodeId>,
     /// Whether its policy was signed by a release in which the omitted keys of a role granted rights.
     #[serde(default)]
     pub policy_outdated: bool,
@@ -221,7 +218,6 @@ impl CheckupAnswer {
         let peers = |checkup: &Checkup| checkup.peers.iter().map(Into::into).collect();
         Self {
             nodes: NodeAnswer::all(node),
-            too_old_for_policy: Vec::new(),
             policy_outdated: false,
             certificate: certificate.map(|(validity, revocations)| CertificateAnswer {
                 revoked: revocations.is_revoked(node.name(), validity.not_before()),

@@ -53,8 +53,6 @@ pub struct GatewayConfig {
     /// Default 30 s, at most 1 h. A shorter time sends more clients to the other nodes at once.
     /// Busy workers have until its end, so make it longer than your jobs take.
     pub lame_duck_duration: Time<0, 3_600_000>,
-    /// Has no effect. The node accepts it so that the settings of release 0.3 still load.
-    pub busy_polling: bool,
     /// TLS for clients that connect over the network. Default none.
     pub tls: TlsConfig,
     /// The path of the Unix socket for clients on this machine. Default none.
@@ -99,7 +97,6 @@ impl Default for GatewayConfig {
             advertise: Advertise::Auto,
             lame_duck_grace: Time::of_ms::<3_000>(),
             lame_duck_duration: Time::of_ms::<30_000>(),
-            busy_polling: true,
             tls: TlsConfig::default(),
             unix: None,
             unix_mode: FileMode::OWNER,

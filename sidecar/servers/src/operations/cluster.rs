@@ -28,15 +28,12 @@ pub(super) fn definitions() -> Vec<Definition> {
     vec![
         Definition::of::<ListNodes>().subject("nodes", payload::ignored),
         Definition::of::<ListAgents>()
-            .subject("agents", |json| payload::json(json, &["limit", "after"]))
+            .subject("agents", payload::json)
             .route(agents),
-        Definition::of::<ListTopics>()
-            .subject("topics", |json| payload::json(json, &["limit", "after"])),
-        Definition::of::<ListMembers>().subject("members.{topic}", |json| {
-            payload::json(json, &["limit", "after", "matching"])
-        }),
+        Definition::of::<ListTopics>().subject("topics", payload::json),
+        Definition::of::<ListMembers>().subject("members.{topic}", payload::json),
         Definition::of::<ListClaims>()
-            .subject("claims", |json| payload::json(json, &[]))
+            .subject("claims", payload::json)
             .route(claims),
     ]
 }

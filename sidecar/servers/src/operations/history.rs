@@ -19,17 +19,16 @@ pub(super) fn definitions() -> Vec<Definition> {
     let of_some = |name, id, summary| {
         route(name, id, summary).refuses(404, "None of these topics has a history.")
     };
-    let json = |json: &[u8]| payload::json(json, &[]);
     vec![
         Definition::of::<ReadHistory>()
-            .subject("history.read", json)
+            .subject("history.read", payload::json)
             .route(of_some(
                 "GET /v1/topics/{topic}/history",
                 "readHistory",
                 "Read the history",
             )),
         Definition::of::<ClearHistory>()
-            .subject("history.clear", json)
+            .subject("history.clear", payload::json)
             .strict()
             .route(of_some(
                 "DELETE /v1/topics/{topic}/history",
@@ -37,14 +36,14 @@ pub(super) fn definitions() -> Vec<Definition> {
                 "Clear the history",
             )),
         Definition::of::<ListRules>()
-            .subject("history.rules", json)
+            .subject("history.rules", payload::json)
             .route(route(
                 "GET /v1/history",
                 "listHistoryRules",
                 "List the rules for history",
             )),
         Definition::of::<KeepHistory>()
-            .subject("history.keep", json)
+            .subject("history.keep", payload::json)
             .strict()
             .route(route(
                 "PUT /v1/history/{topic}",
@@ -52,7 +51,7 @@ pub(super) fn definitions() -> Vec<Definition> {
                 "Give topics a history",
             )),
         Definition::of::<DropRule>()
-            .subject("history.drop", json)
+            .subject("history.drop", payload::json)
             .strict()
             .route(route(
                 "DELETE /v1/history/{topic}",

@@ -36,7 +36,7 @@ pub(super) fn definitions() -> Vec<Definition> {
             .subject("job.list", payload_with_any_limit)
             .route(route("GET /v1/jobs", "listJobs", "List jobs")),
         Definition::of::<CountJobs>()
-            .subject("job.topics", |json| payload::json(json, &["topic"]))
+            .subject("job.topics", payload::json)
             .route(route(
                 "GET /v1/jobs/topics",
                 "listJobTopics",
@@ -50,9 +50,7 @@ pub(super) fn definitions() -> Vec<Definition> {
                 "Get a job and its result",
             )),
         Definition::of::<WaitForJob>().subject("job.wait.{id}", payload_as_wait),
-        Definition::of::<WaitForStream>().subject("job.stream.{id}", |json| {
-            payload::json(json, &["after", "wait"])
-        }),
+        Definition::of::<WaitForStream>().subject("job.stream.{id}", payload::json),
         change("cancel")
             .subject("job.cancel.{id}", payload::ignored)
             .route(
@@ -84,12 +82,7 @@ pub(super) fn definitions() -> Vec<Definition> {
                 "deleteJob",
                 "Delete a job or a schedule",
             )),
-        Definition::of::<ChangeJobs>().subject("job.change", |json| {
-            payload::json(
-                json,
-                &["action", "topic", "state", "dry_run", "keep_schedules"],
-            )
-        }),
+        Definition::of::<ChangeJobs>().subject("job.change", payload::json),
         change_all(
             "cancel",
             "POST /v1/jobs/cancel",
@@ -177,12 +170,7 @@ impl Request for SearchJobs {
 
 /// A NATS client may ask for any number of jobs, and gets the nearest size that a page can have.
 fn payload_with_any_limit(payload: &[u8]) -> Result<Arguments, OperationError> {
-    let mut arguments = payload::json(
-        payload,
-        &[
-            "topic", "state", "serial", "parent", "payloads", "after", "limit",
-        ],
-    )?;
+    let mut arguments = payload::json(payload)?;
     if let Some(limit) = arguments.get_mut("limit")
         && let Some(number) = limit.as_u64()
     {

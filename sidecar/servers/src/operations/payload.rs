@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserializer, Error, MapAccess, Visitor};
 
 use super::context::OperationError;
 use super::definition::Arguments;
@@ -11,9 +11,8 @@ pub(super) fn ignored(_: &[u8]) -> Result<Arguments, OperationError> {
     Ok(Arguments::new())
 }
 
-/// Reads a payload that is empty, or a JSON object. Released subjects also take an array of values,
-/// whose names are in `positions`. A new subject passes no names.
-pub(super) fn json(payload: &[u8], positions: &[&str]) -> Result<Arguments, OperationError> {
+/// Reads a payload that is empty, or a JSON object.
+pub(super) fn json(payload: &[u8]) -> Result<Arguments, OperationError> {
     if payload.is_empty() {
         return Ok(Arguments::new());
     }
@@ -24,7 +23,7 @@ pub(super) fn json(payload: &[u8], positions: &[&str]) -> Result<Arguments, Oper
         ));
     }
     let mut json = serde_json::Deserializer::from_slice(payload);
-    json.deserialize_any(ArgumentsVisitor { positions })
+    json.deserialize_map(ArgumentsVisitor)
         .and_then(|arguments| json.end().map(|()| arguments))
         .map_err(|error| {
             OperationError::invalid(format!("the payload is not a valid request: {error}"))
@@ -32,11 +31,9 @@ pub(super) fn json(payload: &[u8], positions: &[&str]) -> Result<Arguments, Oper
 }
 
 /// Unlike a plain map, this refuses a repeated name, whose second value could undo a `dry_run`.
-struct ArgumentsVisitor<'a> {
-    positions: &'a [&'a str],
-}
+struct ArgumentsVisitor;
 
-impl<'de> Visitor<'de> for ArgumentsVisitor<'_> {
+impl<'de> Visitor<'de> for ArgumentsVisitor {
     type Value = Arguments;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -50,14 +47,6 @@ impl<'de> Visitor<'de> for ArgumentsVisitor<'_> {
                 return Err(Error::custom(format!("duplicate field `{name:.80}`")));
             }
             arguments.insert(name, map.next_value()?);
-        }
-        Ok(arguments)
-    }
-
-    fn visit_seq<S: SeqAccess<'de>>(self, mut values: S) -> Result<Arguments, S::Error> {
-        let mut arguments = Arguments::new();
-        for &name in self.positions {
-            arguments.extend(values.next_element()?.map(|value| (name.to_owned(), value)));
         }
         Ok(arguments)
     }

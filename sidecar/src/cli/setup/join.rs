@@ -8,7 +8,7 @@ use tidings::config::{Net, PORT, Proxy, SystemNet};
 use tidings::gateway::TcpPath;
 use tidings::monitoring::Verdict;
 use tidings::{Identity, NodeId};
-use tidings_servers::address::{Address, AddressRules, unquoted};
+use tidings_servers::address::{Address, AddressRules};
 use tidings_servers::join::{self, NodeKey, Refusal, Request, RequestError, Token, Welcome};
 use tidings_servers::tls::files::{self, CA, NODE, NODE_KEY, PRIVATE, PUBLIC, REVOKED};
 use tokio::net::lookup_host;
@@ -37,8 +37,7 @@ pub(crate) struct JoinArgs {
     token: Option<SecretString>,
     /// An HTTP proxy for a network that allows no other connections to the outside, as in
     /// `http://user:password@proxy.example:3128`; the node keeps it as the setting `links.proxy`.
-    /// Without it, `HTTPS_PROXY` is used if no direct connection works.
-    /// The former variable `TIDINGS_LINKS_PROXY` works too
+    /// Without it, `HTTPS_PROXY` is used if no direct connection works
     #[arg(
         long,
         value_name = "URL",
@@ -53,13 +52,7 @@ pub(crate) struct JoinArgs {
 impl JoinArgs {
     /// Returns the URL of the proxy that the user has named, and the proxy to use.
     fn proxy(&self) -> anyhow::Result<(Option<String>, Option<Proxy>)> {
-        let former = std::env::var(FORMER_PROXY_VARIABLE).unwrap_or_default();
-        let former = Some(unquoted(&former)).filter(|proxy| !proxy.is_empty());
-        let url = self
-            .proxy
-            .as_ref()
-            .map(ExposeSecret::expose_secret)
-            .or(former);
+        let url = self.proxy.as_ref().map(ExposeSecret::expose_secret);
         let named = url.map(str::parse).transpose().context("--proxy")?;
         let warn = |error: &_| {
             output::write_stderr(format_args!("warning: ignoring HTTPS_PROXY: {error}"));
@@ -271,8 +264,6 @@ async fn ask_with_fitting_key(
     Ok(answer?)
 }
 
-/// The variable of `--proxy` in release 0.3.
-const FORMER_PROXY_VARIABLE: &str = "TIDINGS_LINKS_PROXY";
 const ISSUER: AddressRules = AddressRules {
     schemes: &[],
     host: Some("127.0.0.1"),

@@ -1,10 +1,9 @@
-//! Errors that name the next step, and input that earlier versions took.
+//! Errors that name the next step.
 
 use std::fs;
 
 use tidings_servers::auth::hash_token;
 
-use super::certificates::Ca;
 use super::process::{Node, complaint, lines, output, own_ip, path, printed, tidings};
 
 #[test]
@@ -76,20 +75,19 @@ fn request_goes_to_one_node_or_member() {
 }
 
 #[test]
-fn settings_of_the_first_version_still_work() {
+fn file_mode_without_quotes_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let file = path(&directory, "tidings.toml");
-    for mode in ["660", "0o660", "'0660'"] {
-        fs::write(&file, format!("[gateway]\nunix_mode = {mode}")).unwrap();
-        let shown = printed(&["config", "check", "--config", &file]);
-        assert!(shown.contains("unix_mode = \"0660\""), "{shown}");
-    }
+    let check = ["config", "check", "--config", &file];
+    fs::write(&file, "[gateway]\nunix_mode = '0660'").unwrap();
+    assert!(printed(&check).contains("unix_mode = \"0660\""));
+    fs::write(&file, "[gateway]\nunix_mode = 0o660").unwrap();
+    assert!(complaint(tidings(&check)).contains("needs quotes"));
+}
+
+#[test]
+fn name_of_a_cluster_may_be_a_number() {
     Node::start(&["--cluster", "2024"]).publish(&["a", ""]);
-    let ca = Ca::create();
-    ca.certify("n1", &[]);
-    let tls = ca.at("n1");
-    let shown = printed(&["config", "check", "--tls-dir", &tls, "--seed", "127.1:7000"]);
-    assert!(shown.contains("127.0.0.1:7000"), "{shown}");
 }
 
 #[cfg(target_os = "linux")]

@@ -196,7 +196,7 @@ fn failures_of_a_shared_server_name_their_cause() {
     let is_failing = || printed(&["mcp", "list", "--http", &node.http]).contains("failing");
     until("the list shows the failure", is_failing);
     drop(broken);
-    let _sharer = share(mcp(&node, "share"), &["--skip-other-output"]);
+    let _sharer = share(mcp(&node, "share"), &[]);
     let host = Host::start(&node);
     let group = host.call("child", "").result();
     host.call("exit", "").fails_with("exit status: 3");

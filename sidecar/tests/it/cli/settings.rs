@@ -151,7 +151,7 @@ fn sizes_may_have_units() {
 }
 
 #[test]
-fn join_reads_the_variable_of_the_proxy_setting_and_its_former_one() {
+fn join_reads_the_variable_of_the_proxy_setting() {
     let dir = tempfile::tempdir().unwrap();
     let issuer = format!("{}:27946", own_ip());
     let line = printed(&[
@@ -166,12 +166,10 @@ fn join_reads_the_variable_of_the_proxy_setting_and_its_former_one() {
         .split_whitespace()
         .find(|word| word.starts_with("join1_"))
         .unwrap();
-    for variable in ["TIDINGS_LINKS__PROXY", "TIDINGS_LINKS_PROXY"] {
-        let mut join = tidings(&["join", &issuer, "--no-start", "--token", token]);
-        join.args(["--dir", &path(&dir, "b")])
-            .env(variable, "ftp://");
-        assert!(complaint(join).contains(": --proxy:"), "{variable}");
-    }
+    let mut join = tidings(&["join", &issuer, "--no-start", "--token", token]);
+    join.args(["--dir", &path(&dir, "b")])
+        .env("TIDINGS_LINKS__PROXY", "ftp://");
+    assert!(complaint(join).contains(": --proxy:"));
 }
 
 #[test]

@@ -231,8 +231,6 @@ impl Collector for HttpState {
         to.counters("gossip_malformed", help, "what", &malformed)?;
         let help = "Changes that were told to peers at once";
         to.counter("gossip_eager_rounds", help, membership.eager_rounds)?;
-        let help = "Always 0";
-        to.counter("gossip_restarts", help, membership.restarts)?;
         let accounts = self.node.accounts();
         to.limits(&self.node.reached_limits(), &accounts.shortages())?;
         to.accounts(accounts)?;

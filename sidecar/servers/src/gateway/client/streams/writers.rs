@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tidings::gateway::BudgetShare;
 use tidings::streams::{StreamError, StreamId, StreamWriter};
@@ -28,6 +29,12 @@ pub(crate) struct Writers {
     held: BudgetShare,
     /// The answers to requests that have waited. The caller takes them after each call.
     pub(crate) answers: Vec<LateAnswer>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Open {
+    wait_for_reader: Value,
 }
 
 struct Writer {
@@ -74,12 +81,14 @@ impl Writers {
         Ok(())
     }
 
-    /// Opens a stream without a name. Programs for earlier releases may send any payload, so everything but
-    /// its one option is ignored.
+    /// Opens a stream without a name.
     pub(crate) fn open(&mut self, session: &Session, payload: &[u8]) -> anyhow::Result<Value> {
         self.check_room()?;
-        let options: Value = serde_json::from_slice(payload).unwrap_or_default();
-        let timeout = reader_timeout(&options[WAIT_FOR_READER])?;
+        let Open { wait_for_reader } = match payload {
+            [] => Open::default(),
+            json => serde_json::from_slice(json).context("the payload is not a valid request")?,
+        };
+        let timeout = reader_timeout(&wait_for_reader)?;
         Ok(self.add(stream_options::open(session, timeout)?, timeout.is_some()))
     }
 

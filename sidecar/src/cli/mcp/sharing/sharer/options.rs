@@ -44,9 +44,6 @@ pub(super) struct Options {
     /// Hide the hosts' roots from the server, which is the default
     #[arg(long, overrides_with = "roots")]
     no_roots: bool,
-    /// Has no effect, but the commands written for 0.4 may have it.
-    #[arg(long = "skip-other-output", hide = true)]
-    _skip_other_output: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
