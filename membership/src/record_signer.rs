@@ -65,7 +65,7 @@ impl RecordSigner {
         if let Some(key) = &self.key {
             self.write(engine, CERTIFICATE_KEY, &key.certificate)?;
         }
-        // Release 0.5 misreads a state that has `buckets` but not yet this key.
+        // A peer would misread a state that has `buckets` but not yet this key.
         self.write(engine, CHECKPOINT_KEY, "0")?;
         self.write(engine, BUCKETS_KEY, &buckets.to_string())?;
         self.renew_heartbeat_anchors(engine)

@@ -32,8 +32,6 @@ CALM_SECONDS_MIN = 5
 """A slow restart prolongs its interval, so that operations always get some time without a restart."""
 RETENTION_SECONDS = max(TOTAL_SECONDS // 12, 30)
 """Lets the stores reach their steady size in the first third of the run, and a result outlast a restart."""
-DOUBT_SECONDS = 90
-"""For this long after the last node of 0.5 has left, a history may report gaps."""
 SETTINGS = f"""
 gateway.advertise = "none" # keeps each resident on its node
 jobs.done_kept = "{RETENTION_SECONDS}s"
@@ -67,7 +65,7 @@ class Soak:
                 self.begin([*Visitors(self.nodes).loads(), *self.turns.loads(), churn.load()])
                 for interval in range(TOTAL_SECONDS // INTERVAL_SECONDS):
                     await self.run_interval(interval, churn)
-                    if interval == len(self.nodes) + DOUBT_SECONDS // INTERVAL_SECONDS:
+                    if interval == len(self.nodes):
                         await self.begin_comebacks()
                 for load in self.loads.values():
                     load.cancel()

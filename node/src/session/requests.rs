@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_bounds::Time;
-use tidings_identity::NodeRun;
 use tidings_membership::{MemberId, Pattern, Topic};
 use tokio::time::{Instant, timeout_at};
 
@@ -23,7 +22,6 @@ use crate::core::message::sender_headers::FROM_HEADER;
 use crate::core::routing::inbox_locations::PREFIX;
 use crate::core::routing::route::RouteChange;
 use crate::features::assured::outcome::{AssuredOptions, MemberOutcome, Outcome, WaitFor};
-use crate::features::everywhere::barriers::live_peers;
 use crate::features::kept::request::{Keep, KeepError};
 
 /// The result of [`Session::gather`].
@@ -323,20 +321,11 @@ impl Session {
     /// Fails a request that this session has received as `member` and will never read, for example because its
     /// claim has ended. The asker gets [`NoResponders`](RequestError::NoResponders) instead of waiting in vain.
     ///
-    /// Nothing happens if the topic has another subscriber, which may answer. The same holds while a node runs
-    /// release 0.5, whose clients would take the notice for an answer.
+    /// Nothing happens if the topic has another subscriber, which may answer.
     pub fn return_unread(&self, topic: &Topic, reply_to: Topic, member: Option<MemberId>) {
-        let node = &self.state.node;
-        let view = node.membership.view();
+        let view = self.state.node.membership.view();
         let members = view.members(self.scope(), &topic.into());
-        let is_old = |peer: &NodeRun| {
-            node.transport
-                .as_ref()
-                .is_some_and(|transport| transport.peer(&peer.node).version() < UNREAD_VERSION)
-        };
-        if members.iter().any(|other| Some(other.member) != member)
-            || live_peers(&view).iter().any(is_old)
-        {
+        if members.iter().any(|other| Some(other.member) != member) {
             return;
         }
         let block = format!("{NO_RESPONDERS}{topic}\r\nTidings-Unread: true\r\n\r\n");
@@ -478,8 +467,6 @@ fn has_answered(answers: &[Answer], member: MemberId) -> bool {
 
 /// The beginning of the status with which a NATS server reports that a request has no responders.
 const NO_RESPONDERS: &str = "NATS/1.0 503\r\nNats-Subject: ";
-/// The first version of the protocol whose nodes know the notice of an unread request.
-const UNREAD_VERSION: u16 = 13;
 
 #[cfg(test)]
 mod tests {

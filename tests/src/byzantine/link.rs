@@ -202,7 +202,7 @@ fn hello(run: &Run, number: u64) -> Result<Vec<u8>> {
     .concat())
 }
 
-const PROTOCOL: u16 = 12;
+const PROTOCOL: u16 = 13;
 const HELLO: u8 = 1;
 const READY: u8 = 2;
 const GOSSIP: u8 = 3;

@@ -89,7 +89,7 @@ pub(crate) enum ControlError {
     /// Both nodes log this text, so it does not say "this node".
     #[error(
         "a node of protocol version {0} cannot link with one of version {VERSION}: \
-         upgrade nodes of release 0.4 or older through release 0.5"
+         upgrade one release at a time"
     )]
     TooOld(u16),
     #[error(
@@ -261,8 +261,8 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 pub(crate) const VERSION: u16 = 14;
 /// The first protocol version in which Hello has the node's limit for frames.
 const LIMIT_VERSION: u16 = 14;
-/// The oldest protocol version that this node still speaks: that of release 0.5.
-const OLDEST: u16 = 12;
+/// The oldest protocol version that this node still speaks: that of the previous release.
+const OLDEST: u16 = 13;
 /// The size of the longest message, whatever the settings of the two nodes are.
 pub(crate) const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.

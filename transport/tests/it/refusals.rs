@@ -202,12 +202,15 @@ async fn node_that_skips_a_release_learns_how_to_upgrade() {
     let raw = Raw::new(&cluster, Some(&cluster.certificate("b")), "tidings/1");
     let connection = raw.connect(&a).await.unwrap();
     let (mut send, _receive) = connection.open_bi().await.unwrap();
-    let hello_of_version_11 = [0, 0, 0, 3, 1, 0, 11];
-    send.write_all(&hello_of_version_11).await.unwrap();
+    let hello_of_version_12 = [0, 0, 0, 3, 1, 0, 12];
+    send.write_all(&hello_of_version_12).await.unwrap();
     // The old node logs this text.
     let reason = connection.closed().await.to_string();
-    assert!(reason.ends_with("through release 0.5 (code 5)"), "{reason}");
-    assert_eq!(log.lines_with("through release 0.5"), 1);
+    assert!(
+        reason.ends_with("one release at a time (code 5)"),
+        "{reason}"
+    );
+    assert_eq!(log.lines_with("one release at a time"), 1);
 }
 
 #[tokio::test]

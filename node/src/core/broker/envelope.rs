@@ -351,17 +351,6 @@ mod tests {
         .into()
     }
 
-    /// A node of release 0.5 that has recently had a link of version 11 may queue such a frame for a
-    /// peer whose version it does not know yet.
-    #[test]
-    fn announcement_of_subscriptions_is_a_message_for_nobody() {
-        let frame = b"\0\x02\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01a\x01a\0\0subscriptions";
-        let mut scope = None;
-        let read = decode(&Bytes::from_static(frame), None, &mut scope).unwrap();
-        let nobody = MemberId::from_bytes([0; 16]);
-        assert_eq!(read.recipients, Recipients::Member(nobody));
-    }
-
     #[test]
     fn a_message_travels_whole() {
         let headers = Headers::from_block(Bytes::from_static(b"NATS/1.0 503\r\na\xff\n"));

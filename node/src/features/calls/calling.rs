@@ -26,7 +26,7 @@ pub enum CallError {
     },
     /// Nothing on the node answers calls of this name, or one of the two nodes does not understand
     /// what the other has sent.
-    #[error("{node} does not answer: it may run an older version")]
+    #[error("{node} does not answer: it may run another version")]
     NotUnderstood {
         /// The node.
         node: NodeId,

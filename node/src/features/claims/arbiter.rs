@@ -1025,7 +1025,7 @@ const HEARTBEAT: Duration = Duration::from_millis(500);
 /// The pause before a poll is repeated because a peer's ticket has not arrived. A short-lived ticket may never show.
 const CHANGE_WAIT: Duration = Duration::from_millis(20);
 /// How long a claimant that does not wait stays behind an overlapping ticket whose node has not objected. That ticket
-/// may be a standby, or on a node of release 0.5, which does not know that names overlap.
+/// may be a standby.
 const OVERLAP_WAIT: Duration = Duration::from_secs(1);
 /// Shorter waits are normal, and not worth a change of the ticket.
 const EXPLANATION_DELAY: Duration = Duration::from_secs(1);

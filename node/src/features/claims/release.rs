@@ -23,7 +23,7 @@ use crate::features::everywhere::barriers::live_peers;
 pub struct ForcedRelease {
     /// Whether the claim had a holder, or waited for the TTL of a claimant whose node is down.
     pub released: bool,
-    /// The live nodes that have not confirmed the release, for example because they run release 0.5.
+    /// The live nodes that have not confirmed the release.
     pub unanswered: Vec<NodeId>,
 }
 

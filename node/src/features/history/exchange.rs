@@ -22,7 +22,7 @@ use super::cursor::Positions;
 use super::page::{BYTES_MAX, Excerpt, Page};
 use super::record::{LogId, Origin};
 use super::store::LOGS_MAX;
-use super::wire::{Departures, Envelope, Reply, VERSION};
+use super::wire::{Departures, Envelope, Reply};
 
 struct Exchange {
     histories: Arc<Histories>,
@@ -194,10 +194,6 @@ impl Exchange {
             self.begin_round(self.ticks / TICKS_PER_ROUND);
         }
         self.askers.retain(|_, asker| !asker.peer.is_forgotten());
-        // A node of an earlier release does not record the messages that its clients publish.
-        if self.sources.values().any(Source::is_too_old) {
-            self.histories.doubt_until(u64::MAX);
-        }
     }
 
     /// Retries stalled requests, and schedules a repair from the next peer. An idle node sends nothing between rounds.
@@ -236,7 +232,7 @@ impl Exchange {
             }
         };
         for source in self.sources.values_mut() {
-            if source.request.is_none() && source.has_history() {
+            if source.request.is_none() && source.has_had_link() {
                 let follow = Envelope::Follow {
                     id: source.request.insert(request()).id,
                     after: histories.state.lock().store.head(source.log),
@@ -248,7 +244,11 @@ impl Exchange {
         while self.repairs.request.is_none()
             && let Some(node) = self.repairs.due.front()
         {
-            let Some(source) = self.sources.get(node).filter(|source| source.has_history()) else {
+            let Some(source) = self
+                .sources
+                .get(node)
+                .filter(|source| source.has_had_link())
+            else {
                 self.repairs.due.pop_front();
                 continue;
             };
@@ -271,16 +271,12 @@ impl Exchange {
             };
             self.departures.push(&source.peer, &repair);
         }
-        let mut sources = self
-            .sources
-            .values()
-            .filter(|source| !source.is_too_old())
-            .peekable();
-        let has_peers = sources.peek().is_some();
+        let mut sources = self.sources.values();
+        let has_peers = !self.sources.is_empty();
         histories.note_progress(|progress| progress.has_live_peers = has_peers);
         let is_caught_up = match has_peers {
             true => self.repairs.has_completed && sources.all(|source| source.is_caught_up),
-            false => !self.sources.is_empty() || histories.ready.is_cancelled(),
+            false => histories.ready.is_cancelled(),
         };
         if is_caught_up {
             histories.set_caught_up();
@@ -443,12 +439,8 @@ async fn accept(histories: &Histories, source: &mut Source, reply: Reply) -> boo
 }
 
 impl Source {
-    fn has_history(&self) -> bool {
-        self.peer.version() >= VERSION
-    }
-
-    fn is_too_old(&self) -> bool {
-        (1..VERSION).contains(&self.peer.version())
+    fn has_had_link(&self) -> bool {
+        self.peer.version() > 0
     }
 }
 

@@ -10,7 +10,6 @@ use tidings_transport::Peer;
 
 use super::Histories;
 use super::record::{Origin, Record};
-use super::wire::VERSION;
 use crate::core::broker::receipt::Dispatch;
 use crate::core::message::Message;
 use crate::core::message::headers::Headers;
@@ -128,10 +127,7 @@ pub(crate) fn recorded_as(
     from: &Peer,
     incarnation: Incarnation,
 ) -> Option<(u64, u64)> {
-    // A node of an earlier release passes on whatever its clients put into this header.
-    let number = headers
-        .get_for_node(ENTRY)
-        .filter(|_| from.version() >= VERSION)?;
+    let number = headers.get_for_node(ENTRY)?;
     let node = from.name().clone();
     Some((Origin { node, incarnation }.log().0, number.parse().ok()?))
 }

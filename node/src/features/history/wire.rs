@@ -18,9 +18,6 @@ use crate::core::questions::{decode, encode};
 use crate::core::stats::Counters;
 use crate::features::frame_marks::HISTORY;
 
-/// The first version of the protocol with a history.
-pub(crate) const VERSION: u16 = 13;
-
 /// Each request has an id, which its reply repeats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Envelope {

@@ -65,15 +65,12 @@ impl Channel {
         self.owes_frame = true;
     }
 
-    /// Queues a message for a peer with this version of the protocol.
-    pub(super) fn push(&mut self, message: JobMessage, version: u16) {
+    pub(super) fn push(&mut self, message: JobMessage) {
         self.unsent.put_u32(0);
         let start = self.unsent.len();
-        wire::encode(message, version, &mut self.unsent);
-        match (self.unsent.len() - start) as u32 {
-            0 => self.unsent.truncate(start - 4),
-            length => self.unsent[start - 4..start].copy_from_slice(&length.to_be_bytes()),
-        }
+        wire::encode(message, &mut self.unsent);
+        let length = (self.unsent.len() - start) as u32;
+        self.unsent[start - 4..start].copy_from_slice(&length.to_be_bytes());
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {
@@ -170,8 +167,7 @@ mod tests {
             // Some messages take several frames.
             let result = vec![0; number as usize % 3 * FRAME_BYTES];
             let report = Report::ended(JobId(0), number, Outcome::Done(result.into()));
-            self.channel
-                .push(JobMessage::Report(report), wire::ADDITIONS_VERSION);
+            self.channel.push(JobMessage::Report(report));
         }
 
         fn repeat_all(&mut self) {

@@ -60,10 +60,7 @@ impl Router {
             let range = self.read_range(&listing, &mut page.unanswered).await;
             for (key, found) in range.by_key {
                 let id = found.record.id;
-                // A node of release 0.5 ignores the serial key.
-                if listing.selection.includes(&found.record)
-                    && let Ok(job) = visible(sight, found, id)
-                {
+                if let Ok(job) = visible(sight, found, id) {
                     page.jobs.push(JobInfo {
                         message: None,
                         ..job
@@ -100,12 +97,6 @@ impl Router {
                 unanswered.push(node);
                 continue;
             };
-            // A node of release 0.5 knows no parents, and lists all its jobs instead.
-            if listing.selection.parent.is_some()
-                && page.iter().any(|found| found.record.notes.parent.is_none())
-            {
-                continue;
-            }
             complete_to = complete_to.into_iter().chain(last_key).min();
             listed_by.insert(
                 node.clone(),

@@ -70,8 +70,6 @@ pub(super) struct LocalWorkers {
     is_draining: bool,
     churn: Churn,
     pauses: Pauses,
-    /// The connected schedulers that run release 0.5, and so do not wait for an agent to resume its attempt.
-    pub(super) without_marks: BTreeSet<NodeId>,
     pub(super) outcomes: Outcomes,
     pub(super) outputs: Outputs,
     /// The sessions to end, because their agents have resumed an attempt on another node. Announcements can overtake
@@ -583,7 +581,6 @@ impl LocalWorkers {
     }
 
     pub(super) fn disconnect(&mut self, node: &NodeId) {
-        self.without_marks.remove(node);
         self.outputs.disconnect(node);
         // That scheduler may give a job to another worker before this node's worker has taken it.
         for (ticket, attempt) in &mut self.attempts {
@@ -694,10 +691,7 @@ impl LocalWorkers {
             is_redelivered: !offer.is_first,
             worker: Some(offer.worker),
             is_withheld: is_alone,
-            mark: worker
-                .profile
-                .mark
-                .filter(|_| !self.without_marks.contains(from)),
+            mark: worker.profile.mark,
             ..Attempt::new(id, &offer.spec, worker.session, (from.clone(), number), now)
         };
         self.insert(attempt);

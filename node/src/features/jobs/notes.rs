@@ -1,4 +1,4 @@
-//! The part of a job's record that release 0.5 does not know.
+//! The part of a job's record that is stored and sent apart from the rest.
 //!
 //! Notes are [sent](super::wire) and [stored](super::store) beside the record, so such a node reads the rest as
 //! before. It drops them, so nothing that keeps a job from being lost may depend on them.

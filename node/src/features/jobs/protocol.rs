@@ -228,7 +228,7 @@ pub(crate) enum Query {
     Get(JobId),
     /// Like `Get`, but the answer waits some seconds for the job to end.
     Wait(JobId),
-    /// `Change` has replaced this query and the next. They remain because the encoding numbers the variants.
+    /// Nobody sends this query or the next. They keep the numbers of the later variants.
     Cancel(JobId),
     Retry(JobId),
     List(Listing),

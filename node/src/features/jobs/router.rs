@@ -28,7 +28,6 @@ use super::record::LineId;
 use super::scheduler::{Input, Output};
 use super::seal::Sealer;
 use super::stats::{JobStats, Stall};
-use super::wire::ADDITIONS_VERSION;
 use crate::core::broker::Broker;
 use crate::core::registry::SessionId;
 use crate::features::quorum::lessees::Work;
@@ -375,13 +374,6 @@ impl State {
         };
         let _ = self.inputs.send((input, None));
         self.workers.connect(node);
-        if end
-            .peer
-            .as_ref()
-            .is_some_and(|peer| peer.0.version() < ADDITIONS_VERSION)
-        {
-            self.workers.without_marks.insert(node.clone());
-        }
     }
 
     fn stop(&mut self, node: &NodeId, has_left: bool) {
@@ -421,11 +413,11 @@ impl State {
         let Some(end) = self.ends.get_mut(node).filter(|end| end.start.is_some()) else {
             return;
         };
-        let Some(version) = end.peer.as_ref().map(|peer| peer.0.version()) else {
+        if end.peer.is_none() {
             return self.deliver(node, messages, 0);
-        };
+        }
         for message in messages {
-            end.channel.push(message, version);
+            end.channel.push(message);
             if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
                 warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");
                 return self.restart(node);

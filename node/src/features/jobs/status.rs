@@ -33,7 +33,7 @@ pub(crate) struct Status {
     pub(crate) changed_ms: u64,
     pub(crate) expires_ms: u64,
     /// The backoff or the delay of a waiting job, from `changed_ms` on. A running job has no delay, so it keeps
-    /// the mark of its agent here, which nodes of release 0.5 store and ignore.
+    /// the mark of its agent here.
     pub(crate) delay_ms: u64,
     pub(crate) worker: Option<WorkerName>,
     pub(crate) error: Option<String>,

@@ -1,35 +1,18 @@
 //! The encoding of [messages](JobMessage) on a channel.
 //!
-//! A message is first encoded as release 0.5 reads it. The fields that this leaves out, its *additions*, follow
-//! for a peer that knows them. They keep their defaults in a message that has none.
+//! A message is followed by its *additions*: the fields with `#[serde(skip)]`. They keep their defaults in a
+//! message that has none.
 
 use bytes::BytesMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::info::StopReason;
 use super::protocol::{Answer, JobMessage, Order, Query, Replication, Report};
 use crate::core::questions::encode_into;
 
-/// The first version of the protocol with additions, and with attempts that can be resumed.
-pub(super) const ADDITIONS_VERSION: u16 = 13;
-
-/// Appends a message for a peer with this version. Appends nothing if the message means nothing to that peer.
-pub(super) fn encode(mut message: JobMessage, version: u16, bytes: &mut BytesMut) {
-    if version >= ADDITIONS_VERSION {
-        encode_into(&message, bytes);
-        pass_additions(&mut message, bytes);
-        return;
-    }
-    match message {
-        JobMessage::Report(Report::Resumed(..) | Report::ResumedAndEnded(..))
-        | JobMessage::Replication(Replication::HasNotMet(_)) => {}
-        JobMessage::Order(Order::Moved(id, ..)) => encode_into(
-            &JobMessage::Order(Order::Stop(id, StopReason::Superseded)),
-            bytes,
-        ),
-        message => encode_into(&message, bytes),
-    }
+pub(super) fn encode(mut message: JobMessage, bytes: &mut BytesMut) {
+    encode_into(&message, bytes);
+    pass_additions(&mut message, bytes);
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Option<JobMessage> {
@@ -89,30 +72,20 @@ mod tests {
     use crate::features::jobs::protocol::{Outcome, Remarks};
 
     #[test]
-    fn only_a_peer_that_knows_additions_gets_them() {
-        let encoded = |version| {
-            let remarks = Remarks {
-                generation: Some(7),
-                ..Remarks::default()
-            };
-            let mut bytes = BytesMut::new();
-            encode(
-                JobMessage::Report(Report::Ended(JobId(0), 1, Outcome::Released, remarks)),
-                version,
-                &mut bytes,
-            );
-            bytes
+    fn additions_follow_their_message() {
+        let remarks = Remarks {
+            generation: Some(7),
+            ..Remarks::default()
         };
-        assert_eq!(
-            encoded(ADDITIONS_VERSION - 1),
-            [&[1, 4][..], &[0; 16], &[1, 4]].concat()
+        let mut bytes = BytesMut::new();
+        encode(
+            JobMessage::Report(Report::Ended(JobId(0), 1, Outcome::Released, remarks)),
+            &mut bytes,
         );
-        for (version, generation) in [(ADDITIONS_VERSION - 1, None), (ADDITIONS_VERSION, Some(7))] {
-            let Some(JobMessage::Report(Report::Ended(.., remarks))) = decode(&encoded(version))
-            else {
-                panic!("it is another message");
-            };
-            assert_eq!(remarks.generation, generation);
-        }
+        assert!(bytes.starts_with(&[&[1, 4][..], &[0; 16], &[1, 4]].concat()));
+        let Some(JobMessage::Report(Report::Ended(.., remarks))) = decode(&bytes) else {
+            panic!("it is another message");
+        };
+        assert_eq!(remarks.generation, Some(7));
     }
 }

@@ -203,7 +203,7 @@ impl Job {
     }
 
     /// Whether the agent can [resume](crate::Session::resume_job) this attempt after it was [stopped](Self::stopped)
-    /// with [`Ended`](StopReason::Ended). That needs a resume key, and an owner newer than release 0.5.
+    /// with [`Ended`](StopReason::Ended). That needs a resume key.
     pub fn is_resumable(&self) -> bool {
         self.is_resumable
     }

@@ -26,7 +26,6 @@ use crate::core::questions::{Body, NotYet, Yes};
 pub(crate) enum MapKind {
     Kept,
     Schemas,
-    /// A node of release 0.5 does not know this map, and answers that it does not understand the question.
     History,
 }
 

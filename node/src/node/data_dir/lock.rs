@@ -71,7 +71,6 @@ impl DirLock {
     }
 }
 
-/// Nodes of release 0.4 hold a shared lock on this file, and leave it empty.
 const FILE: &str = "lock";
 const UNLOCKED: &str = "cannot lock the data directory, so nothing keeps a second node out of it";
 /// How long a killed process may take to release its lock.

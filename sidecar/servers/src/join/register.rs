@@ -23,7 +23,7 @@ pub(super) struct Register {
     pub(super) valid_seconds: u64,
     /// By the hash of the secret, so that a reader of the register cannot join.
     tokens: BTreeMap<Hex<32>, Grant>,
-    /// Separate from `tokens`, so that release 0.3 does not take them for ordinary ones.
+    /// The stored file lists them apart from `tokens`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     ephemeral_tokens: BTreeMap<Hex<32>, EphemeralGrant>,
     nodes: BTreeMap<NodeId, Holder>,

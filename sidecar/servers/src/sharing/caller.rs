@@ -60,8 +60,8 @@ pub struct Caller<L> {
 struct Session {
     sharer: Remote,
     channel: Channel,
-    /// How long the sharer keeps a silent session, if it says so.
-    expiry: Option<Duration>,
+    /// How long the sharer keeps a silent session.
+    expiry: Duration,
     opened_at: Instant,
     is_accepted: bool,
     /// Whether its server has sent anything.
@@ -193,15 +193,14 @@ impl<L: Link> Caller<L> {
             self.conversation
                 .refuse("the host has disconnected", PATIENCE, now);
         }
-        if let Some(session) = &self.session {
-            let host_absence = self.host_left_at.map(|at| now - at);
-            if session.expiry.is_none() && host_absence >= Some(HOST_ABSENCE_MAX) {
-                self.leave("the host was silent for too long");
-            } else if silence >= SILENCE_MAX && !is_replaceable && self.awaits_answers() {
-                let reason = self.describe(session, &unanswered(silence));
-                self.conversation.abandon(&reason);
-                self.conversation.refuse(&reason, FAILOVER_AFTER, now);
-            }
+        if let Some(session) = &self.session
+            && silence >= SILENCE_MAX
+            && !is_replaceable
+            && self.awaits_answers()
+        {
+            let reason = self.describe(session, &unanswered(silence));
+            self.conversation.abandon(&reason);
+            self.conversation.refuse(&reason, FAILOVER_AFTER, now);
         }
     }
 
@@ -264,7 +263,7 @@ impl<L: Link> Caller<L> {
         } else if self.session.is_none() || can_move && self.conversation.follows_resources() {
             SILENCE_MAX
         } else {
-            session.expiry.unwrap_or_default().max(SILENCE_MAX)
+            session.expiry.max(SILENCE_MAX)
         }
     }
 
@@ -310,7 +309,7 @@ impl<L: Link> Caller<L> {
                     ..Remote::default()
                 },
                 channel: Channel::new(rand::random(), now),
-                expiry: load.session_expiry_secs.map(Duration::from_secs),
+                expiry: Duration::from_secs(load.session_expiry_secs),
                 opened_at: now,
                 is_accepted: false,
                 has_started: false,
@@ -452,7 +451,7 @@ impl<L: Link> Caller<L> {
         // Silence lets the sharer apply its limit to an absent host, and free the session when it is full.
         let is_silent = self.host_left_at.is_some_and(|at| now - at >= DOUBT_AFTER);
         for session in self.session.iter_mut().chain(&mut self.candidates) {
-            if session.is_accepted && !(is_silent && session.expiry.is_some()) {
+            if session.is_accepted && !is_silent {
                 self.link
                     .transmit(&session.sharer, &mut session.channel, now);
             }
@@ -542,8 +541,6 @@ const FAILOVER_AFTER: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// Frames that arrive this soon after a sleep may be old, and do not prove that the session still exists.
 const STALE_FRAMES: Duration = Duration::from_secs(1);
-/// How long an absent host keeps its session at a sharer of 0.4, which cannot free it for another host.
-const HOST_ABSENCE_MAX: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests;

@@ -25,7 +25,7 @@ pub struct Frame {
     offset: u64,
     /// The number of bytes that the frame's sender has consumed.
     consumed: u64,
-    /// Asks the caller to leave once it has its answers. Callers of 0.4 ignore this.
+    /// Asks the caller to leave once it has its answers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) stopping: bool,
     #[serde(skip)]

@@ -30,7 +30,7 @@ pub fn parse_topic(topic: &str) -> Option<(&str, &str, PeerId)> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     pub sessions: usize,
-    /// A failing or stopping sharer announces 0, because callers of 0.4 avoid only full sharers.
+    /// A failing or stopping sharer announces 0, so that callers try it no sooner than a full one.
     pub sessions_max: usize,
     /// The configured `sessions_max`, while that field is 0.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,8 +42,8 @@ pub struct Load {
     /// Whether the sharer only finishes its running calls.
     #[serde(default)]
     pub stopping: bool,
-    /// How long the sharer keeps a silent session. Sharers of 0.4 do not announce it.
-    pub session_expiry_secs: Option<u64>,
+    /// How long the sharer keeps a silent session.
+    pub session_expiry_secs: u64,
 }
 
 /// The events of a watch, as far as the roster needs them.

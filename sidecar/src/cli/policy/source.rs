@@ -24,7 +24,7 @@ struct PolicyKeys {
 pub(super) struct Source {
     #[serde(flatten, serialize_with = "serialize_rules")]
     pub(super) policy: Policy,
-    #[serde(flatten, serialize_with = "TokenKeysConfig::serialize_for_policy")]
+    #[serde(flatten)]
     pub(super) keys: TokenKeysConfig,
 }
 

@@ -97,6 +97,6 @@ impl Raw {
 
 /// The Hello of a node with one lane at 127.0.0.1:7400, in incarnation 1.
 const HELLO: &[u8] = &[
-    0, 0, 0, 14, 1, 0, 12, 1, 0, 127, 0, 0, 1, 0xe8, 0x39, 1, 0, 0,
+    0, 0, 0, 14, 1, 0, 13, 1, 0, 127, 0, 0, 1, 0xe8, 0x39, 1, 0, 0,
 ];
 const READY: &[u8] = &[0, 0, 0, 1, 2];

@@ -73,10 +73,6 @@ impl Answers {
                 }
                 answer => with_content(ledger, answer)?,
             },
-            Query::Cancel(id) => change(ledger, dispatch, id, JobAction::Cancel, None)
-                .and_then(|answer| with_content(ledger, answer))?,
-            Query::Retry(id) => change(ledger, dispatch, id, JobAction::Retry, None)
-                .and_then(|answer| with_content(ledger, answer))?,
             Query::Change(id, JobAction::Retry, Some(JobState::Waiting)) => {
                 match ledger.moment.guard.as_ref().zip(ledger.tables.row(id)?) {
                     Some(_) if self.checks.len() >= CHECKS_MAX => Answer::Failing,
@@ -107,8 +103,8 @@ impl Answers {
                 }
                 Answer::Topics(rows, left_out)
             }
-            // The router gives this query to the local workers.
-            Query::Stream(_) => Answer::Unknown,
+            // The router gives the first to the local workers, and nobody sends the others.
+            Query::Stream(_) | Query::Cancel(_) | Query::Retry(_) => Answer::Unknown,
         };
         ledger.send(&asker.0, JobMessage::Answer(asker.1, answer));
         Ok(())

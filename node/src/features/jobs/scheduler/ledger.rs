@@ -107,7 +107,7 @@ impl Ledger<'_> {
         let notes = theirs.notes.clone();
         let mut new = old.clone().unwrap_or_else(|| Row::new(theirs, false));
         if matches!(&plan, Plan::Keep(kept) if kept.is_from_copy) {
-            // A node of release 0.5 sends no notes.
+            // A record that release 0.5 has stored lacks its notes.
             new.record.notes = Notes {
                 parent: notes.parent.or(new.record.notes.parent),
                 ..notes

@@ -4,7 +4,7 @@
 //! entry without a record says that the job is no longer recent, and is followed by the job's id. Rows
 //! are removed from the front only, so such an entry outlives those that it cancels.
 //!
-//! The notes of a job precede its entry, as the content of an entry without a record. Release 0.5 ignores that.
+//! The notes of a job precede its entry, as the content of an entry without a record.
 
 use std::collections::BTreeMap;
 

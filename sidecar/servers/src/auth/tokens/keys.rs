@@ -77,16 +77,11 @@ pub struct TokenKeysConfig {
     pub token_keys: Vec<TokenKeyConfig>,
 }
 
-/// The keys in the text of a signed policy.
-///
-/// A node of release 0.5 refuses a whole policy if an entry of `token_keys` has a field that it does not
-/// know, but it ignores other lists. So it applies the rest, and refuses only the tokens of these keys.
-#[derive(Default, Serialize, Deserialize)]
+/// The keys in the text of a signed policy. Stored policies of release 0.6 have some of them in a second list.
+#[derive(Default, Deserialize)]
 #[serde(default)]
 struct SignedKeys {
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     token_keys: Vec<TokenKeyConfig>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     provider_keys: Vec<TokenKeyConfig>,
 }
 
@@ -143,20 +138,6 @@ impl TokenKeysConfig {
         keys.collect::<Result<_, _>>().map(TokenKeys)
     }
 
-    /// Writes the keys as part of the text of a signed policy.
-    ///
-    /// # Errors
-    /// Those of the serializer.
-    pub fn serialize_for_policy<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let keys = self.token_keys.iter().cloned();
-        let (provider_keys, token_keys) = keys.partition(TokenKeyConfig::is_unknown_to_0_5);
-        let signed = SignedKeys {
-            token_keys,
-            provider_keys,
-        };
-        signed.serialize(to)
-    }
-
     /// Reads the keys in the text of a signed policy.
     pub(crate) fn of_policy(text: &str) -> serde_json::Result<Self> {
         let signed: SignedKeys = serde_json::from_str(text)?;
@@ -174,18 +155,6 @@ impl TokenKeysConfig {
 }
 
 impl TokenKeyConfig {
-    fn is_unknown_to_0_5(&self) -> bool {
-        let fields = [
-            &self.jwks,
-            &self.jwks_url,
-            &self.issuer,
-            &self.role_claim,
-            &self.default_role,
-            &self.user_prefix,
-        ];
-        fields.iter().any(|field| field.is_some())
-    }
-
     /// Returns the keys that are known without a fetch.
     fn keys(&self) -> Result<ParsedKeys, &'static str> {
         match (&self.secret, &self.public_key, &self.jwks, &self.jwks_url) {

@@ -122,10 +122,4 @@ mod tests {
             assert!(InboxReply::from_body(unknown.into()).is_none());
         }
     }
-
-    #[test]
-    fn unused_field_of_release_0_5_is_ignored() {
-        let receive = r#"{"receive":{"messages_max":1,"knows_gaps":true}}"#;
-        serde_json::from_str::<InboxAction>(receive).unwrap();
-    }
 }

@@ -104,7 +104,7 @@ impl Inboxes {
             .agents
             .get(secret)
             .map(|inbox| Arc::clone(inbox));
-        inbox.filter(|inbox| inbox.owner.admits(caller) && !inbox.session.access().is_withdrawn())
+        inbox.filter(|inbox| inbox.owner == *caller && !inbox.session.access().is_withdrawn())
     }
 
     /// Ends the inbox with this secret, and gives its jobs and claims back.

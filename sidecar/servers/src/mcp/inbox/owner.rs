@@ -5,12 +5,11 @@ use crate::common::caller::Caller;
 
 /// Whom an inbox belongs to, or who asks for one. A call acts with the rights of the inbox, so the caller must have the
 /// same rights, whichever node has authenticated it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     /// `None` on a node without identities.
     identity: Option<String>,
     /// The [grant](AcceptedToken::grant) of a signed token, because the tokens of one user may differ in their rights.
-    /// A node of release 0.5 does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     grant: Option<String>,
 }
@@ -21,9 +20,5 @@ impl Owner {
             identity: caller.identity(),
             grant: caller.token.as_ref().map(AcceptedToken::grant),
         }
-    }
-
-    pub(super) fn admits(&self, caller: &Self) -> bool {
-        self.identity == caller.identity && (caller.grant.is_none() || caller.grant == self.grant)
     }
 }

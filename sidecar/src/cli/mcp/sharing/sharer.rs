@@ -564,7 +564,7 @@ fn idle_load(options: &Options) -> Load {
         shared: options.shared,
         failing: false,
         stopping: false,
-        session_expiry_secs: Some(options.session_expiry.as_secs()),
+        session_expiry_secs: options.session_expiry.as_secs(),
     }
 }
 

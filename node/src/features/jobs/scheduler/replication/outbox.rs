@@ -181,7 +181,7 @@ impl Outbox {
         let Some(lacks_content) = ledger.tables.owed(self.holder.store, id)? else {
             return Ok(None);
         };
-        // A holder of release 0.5 would keep an earlier job with the same key in place of this one.
+        // The tombstone of an earlier job with the same key goes first, so that the holder never has to choose between the two.
         if self.has_unsent_tombstones
             && let Some(tombstone) = ledger.tables.tombstones.get(self.holder.store, id)?
         {
