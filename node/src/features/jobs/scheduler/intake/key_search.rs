@@ -245,8 +245,7 @@ impl KeySearches {
 
 impl Findings {
     fn add(&mut self, receipt: Option<JobReceipt>, generations: Generations) {
-        // A node of release 0.5 does not say which job it has.
-        let stored = receipt.map(|receipt| (generations.stored.unwrap_or(u64::MAX), receipt));
+        let stored = generations.stored.zip(receipt);
         self.stored = self
             .stored
             .into_iter()
