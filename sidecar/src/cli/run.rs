@@ -202,7 +202,7 @@ async fn run_once(
         background.announce(&Listeners {
             client: sidecar.client_addr(),
             http: sidecar.http_addr(),
-            version: Some(env!("CARGO_PKG_VERSION").into()),
+            version: env!("CARGO_PKG_VERSION").into(),
             shared: sidecar.identities().is_open(),
         })?;
     }

@@ -32,7 +32,7 @@ pub(super) fn definitions() -> Vec<Definition> {
         definition.strict().route(route(name, id, summary))
     };
     vec![
-        Definition::of::<SearchJobs>()
+        Definition::of::<ListJobs>()
             .subject("job.list", payload_with_any_limit)
             .route(route("GET /v1/jobs", "listJobs", "List jobs")),
         Definition::of::<CountJobs>()
@@ -104,7 +104,7 @@ pub(super) fn definitions() -> Vec<Definition> {
     ]
 }
 
-/// The arguments of a list of jobs that nodes of all versions understand.
+/// Lists the jobs in the whole cluster that the caller may see, without their payloads and results.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListJobs {
@@ -116,6 +116,12 @@ pub struct ListJobs {
     pub topic: Option<Pattern>,
     /// Lists only the jobs in this state.
     pub state: Option<JobState>,
+    /// Lists only the jobs with this serial key.
+    pub serial: Option<String>,
+    /// Lists only the jobs that this job has submitted.
+    pub parent: Option<JobId>,
+    /// Whether each job comes with the beginning of its payload.
+    pub payloads: Option<bool>,
     /// The maximum number of jobs to return.
     #[schemars(extend("default" = JobFilter::default().limit))]
     pub limit: Option<PageJobs>,
@@ -123,34 +129,10 @@ pub struct ListJobs {
     pub after: Option<String>,
 }
 
-/// Lists the jobs in the whole cluster that the caller may see, without their payloads and results.
-#[derive(Debug, Clone, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct SearchJobs {
-    /// The scope, if it is not your own.
-    scope: Option<Scope>,
-    /// Lists only the jobs of this topic or pattern.
-    #[serde(alias = "pattern")]
-    topic: Option<Pattern>,
-    /// Lists only the jobs in this state.
-    state: Option<JobState>,
-    /// Lists only the jobs with this serial key.
-    serial: Option<String>,
-    /// Lists only the jobs that this job has submitted.
-    parent: Option<JobId>,
-    /// Whether each job comes with the beginning of its payload.
-    pub(crate) payloads: Option<bool>,
-    /// The maximum number of jobs to return.
-    #[schemars(extend("default" = JobFilter::default().limit))]
-    pub(crate) limit: Option<PageJobs>,
-    /// The `next` of the previous answer, to continue the list.
-    after: Option<String>,
-}
-
 /// How many jobs a page may have.
 pub type PageJobs = Count<1, 1_000>;
 
-impl Request for SearchJobs {
+impl Request for ListJobs {
     type Output = JobPage;
     type Answer = JobDetailsPage;
 

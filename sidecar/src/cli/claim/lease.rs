@@ -102,12 +102,7 @@ impl Request<'_> {
         // The time for authentication must not count towards the TTL.
         client.flush().await?;
         let joined_at = Instant::now();
-        let explain = if client.explains_claims() {
-            ",explain=true"
-        } else {
-            ""
-        };
-        self.subscribe(client, explain).await?;
+        self.subscribe(client, ",explain=true").await?;
         client.flush().await?;
         // A draining node has to fail here, so that the next node is tried.
         match client.early.front().cloned().map(event_of) {
@@ -135,9 +130,7 @@ impl Request<'_> {
         let ttl = self.ttl.map(|ttl| format!(",ttl={}ms", ttl.as_millis()));
         let min_nodes = self.min_nodes.map(|min| format!(",min_nodes={min}"));
         let chosen: String = ttl.into_iter().chain(min_nodes).collect();
-        // A node of release 0.5 would refuse the claim because of the unknown option.
-        let reason = self.reason.filter(|_| client.explains_claims());
-        let reason = reason.map_or_else(String::new, |reason| {
+        let reason = self.reason.map_or_else(String::new, |reason| {
             format!(
                 ",reason={}",
                 utf8_percent_encode(reason.as_str(), NON_ALPHANUMERIC)

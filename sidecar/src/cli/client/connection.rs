@@ -63,13 +63,7 @@ pub(super) struct Info {
     max_payload: usize,
     auth_required: bool,
     tidings_admit: bool,
-    tidings_senders: bool,
-    tidings_sub_metadata: bool,
-    tidings_claims: bool,
     tidings_history: bool,
-    #[serde(default)]
-    tidings_claim_waits: bool,
-    pub(super) tidings_resume: bool,
     /// Whether the node asks its clients to move. It says so only once.
     ldm: bool,
     pub(super) tls_required: bool,
@@ -267,28 +261,15 @@ impl Client {
         !self.info.auth_required && !self.info.tidings_admit
     }
 
-    /// Fails unless the server is a node of release 0.5 or later, which says that it serves claims.
-    pub(crate) fn require(&self, feature: &str) -> anyhow::Result<()> {
-        ensure!(
-            self.info.tidings_claims,
-            "this server is not a Tidings node, or is too old for {feature}: upgrade it, or connect to another address"
-        );
-        Ok(())
-    }
-
-    /// Whether the server is a Tidings node, and not a NATS server.
-    pub(crate) fn has_barrier(&self) -> bool {
-        self.info.tidings_senders
-    }
-
-    pub(crate) fn has_history(&self) -> bool {
+    /// Whether the server is a Tidings node that has all features of this program, and not a NATS server.
+    pub(crate) fn is_tidings(&self) -> bool {
         self.info.tidings_history
     }
 
-    pub(crate) fn require_history(&self) -> anyhow::Result<()> {
+    pub(crate) fn require(&self, feature: &str) -> anyhow::Result<()> {
         ensure!(
-            self.has_history(),
-            "this server has no history: connect to a Tidings node of release 0.6 or later"
+            self.is_tidings(),
+            "this server is not a Tidings node, or is too old for {feature}: upgrade it, or connect to another address"
         );
         Ok(())
     }
@@ -304,10 +285,6 @@ impl Client {
         self.flush().await
     }
 
-    pub(crate) fn explains_claims(&self) -> bool {
-        self.info.tidings_claim_waits
-    }
-
     /// Returns a handle that keeps the connection open, even in another process.
     pub(crate) fn duplicate_socket(&self) -> io::Result<OwnedFd> {
         let socket = self.socket.as_ref().ok_or(io::ErrorKind::Unsupported)?;
@@ -317,7 +294,7 @@ impl Client {
     /// Makes the headers of all further messages name their senders.
     pub(crate) async fn ask_for_senders(&mut self) -> anyhow::Result<()> {
         ensure!(
-            self.info.tidings_senders,
+            self.is_tidings(),
             "this server does not name the senders of messages: connect to a Tidings node"
         );
         self.subscribe(&Pattern::parse("$TIDINGS.senders")?, None)
@@ -717,26 +694,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metadata_precedes_its_subscription_if_the_node_allows_that() {
-        let one_step = "HPUB $TIDINGS.presence.a 40 47\r\n\
+    async fn metadata_precedes_its_subscription() {
+        let expected = "HPUB $TIDINGS.presence.a 40 47\r\n\
             NATS/1.0\r\nTidings-Subscription: next\r\n\r\n{\"n\":1}\r\nSUB a 1\r\n";
-        let two_steps = "SUB a 1\r\nPUB $TIDINGS.presence.a 7\r\n{\"n\":1}\r\n";
         let pattern = Pattern::parse("a").unwrap();
         let metadata = Metadata::parse(r#"{"n":1}"#).unwrap();
-        for (info, expected) in [
-            ("INFO {\"tidings_sub_metadata\":true}\r\n", one_step),
-            (INFO, two_steps),
-        ] {
-            let (client, mut node) = client_of(info).await;
-            let mut client = client.unwrap();
-            let subscribed = client.subscribe_with(&pattern, None, &metadata, None).await;
-            subscribed.unwrap();
-            client.send().await.unwrap();
-            drop(client);
-            let mut sent = String::new();
-            node.read_to_string(&mut sent).await.unwrap();
-            assert_eq!(sent, expected);
-        }
+        let (client, mut node) = client_of(INFO).await;
+        let mut client = client.unwrap();
+        let subscribed = client.subscribe_with(&pattern, None, &metadata, None).await;
+        subscribed.unwrap();
+        client.send().await.unwrap();
+        drop(client);
+        let mut sent = String::new();
+        node.read_to_string(&mut sent).await.unwrap();
+        assert_eq!(sent, expected);
     }
 
     #[test]

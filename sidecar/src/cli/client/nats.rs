@@ -116,7 +116,7 @@ impl ClientArgs {
         });
         if let Some(key) = &self.resume_key {
             options["tidings_resume_key"] = key.as_str().into();
-            client.can_resume = client.info.tidings_resume;
+            client.can_resume = client.is_tidings();
         }
         if let Some(scope) = &self.scope {
             options["user"] = format!("scope={scope}").into();

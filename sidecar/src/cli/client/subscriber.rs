@@ -267,7 +267,7 @@ impl Subscriber {
         let has_cursors =
             !starts.is_empty() && starts.iter().all(|start| matches!(start, Start::After(_)));
         match std::mem::replace(&mut self.was_connected, true) {
-            true if has_cursors && client.has_history() => {
+            true if has_cursors && client.is_tidings() => {
                 output::write_stderr(format_args!("{report}, now at {server}; catching up"))
             }
             true => output::write_stderr(format_args!(
@@ -283,13 +283,13 @@ impl Subscription {
     /// Subscribes on a new connection, and returns what to tell the user.
     async fn open(&self, client: &mut Client, is_first: bool) -> anyhow::Result<String> {
         if is_first && self.starts.iter().any(|start| *start != Start::Now) {
-            client.require_history()?;
+            client.require("a history")?;
         }
         if self.senders {
             client.ask_for_senders().await?;
         }
         for (index, pattern) in self.patterns.iter().enumerate() {
-            let start = self.starts.get(index).filter(|_| client.has_history());
+            let start = self.starts.get(index).filter(|_| client.is_tidings());
             let queue = self.queue.as_ref();
             client
                 .subscribe_with(pattern, queue, &self.metadata, start)
@@ -297,7 +297,7 @@ impl Subscription {
         }
         client.flush().await?;
         let ready = self.ready;
-        if !self.requires_barrier && !client.has_barrier() {
+        if !self.requires_barrier && !client.is_tidings() {
             return Ok(ready.to_owned());
         }
         match client.barrier(self.barrier_timeout).await {

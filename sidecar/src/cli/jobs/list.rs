@@ -67,27 +67,18 @@ pub(super) async fn list(args: ListArgs) -> anyhow::Result<()> {
     let (mut jobs, mut next, mut unanswered) = (Vec::new(), args.after, BTreeSet::new());
     // A page can be short although more follow.
     loop {
-        let mut filter = json!(ListJobs {
+        let filter = json!(ListJobs {
             scope: None,
             topic: args.pattern.clone(),
             state: args.state,
+            serial: args.serial.clone(),
+            parent: args.parent,
+            payloads: Some(args.payloads),
             limit: Some((limit - jobs.len()).try_into().unwrap_or(PageJobs::MAX)),
             after: next,
         });
-        filter["serial"] = json!(args.serial);
-        filter["parent"] = json!(args.parent);
-        filter["payloads"] = json!(args.payloads);
         let page: JobDetailsPage = requests.ask(request("list", filter.to_string())?).await?;
-        // A node of release 0.5 ignores these filters. The serial keys of a token user begin with its name.
-        let is_wanted = |job: &JobDetails| {
-            args.parent.is_none_or(|parent| job.parent == Some(parent))
-                && args.serial.as_ref().is_none_or(|key| {
-                    job.serial
-                        .as_ref()
-                        .is_some_and(|serial| serial == key || serial.ends_with(&format!("/{key}")))
-                })
-        };
-        jobs.extend(page.jobs.into_iter().filter(is_wanted));
+        jobs.extend(page.jobs);
         unanswered.extend(page.unanswered);
         next = page.next;
         if next.is_none() || jobs.len() >= limit {

@@ -195,7 +195,7 @@ impl LocalNode {
                 client,
                 http: own.http,
                 pid,
-                version: own.version.unwrap_or_else(|| "0.3.0".into()),
+                version: own.version,
                 shared: own.shared,
             },
             (Greeting::NatsServer, None) => bail!(occupied("a NATS server", client)),

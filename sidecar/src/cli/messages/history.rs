@@ -144,7 +144,7 @@ async fn apply(change: Change) -> anyhow::Result<()> {
     if !answer.unconfirmed.is_empty() {
         let names = answer.unconfirmed.iter().map(ToString::to_string);
         output::write_stderr(format_args!(
-            "not confirmed by {}: a node follows as soon as it can be reached and runs release 0.6",
+            "not confirmed by {}: a node follows as soon as it can be reached",
             output::first_of(answer.unconfirmed.len(), names)
         ));
     }
@@ -208,7 +208,7 @@ impl Requests {
     }
 
     async fn over(mut client: Client) -> anyhow::Result<Self> {
-        client.require_history()?;
+        client.require("a history")?;
         let inbox = client.open_inbox().await?;
         Ok(Self { client, inbox })
     }

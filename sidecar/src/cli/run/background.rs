@@ -23,10 +23,8 @@ pub(crate) struct Background {
 pub(crate) struct Listeners {
     pub(crate) client: Option<SocketAddr>,
     pub(crate) http: Option<SocketAddr>,
-    /// A node of release 0.3 does not write it.
-    pub(crate) version: Option<String>,
+    pub(crate) version: String,
     /// Whether the node had no identities when it started.
-    #[serde(default)]
     pub(crate) shared: bool,
 }
 

@@ -80,9 +80,8 @@ impl NodeArgs {
         let mut given = self.addresses();
         let lone = LoneNode::find(place).and_then(|node| node.listeners);
         if let Some(lone) = &lone {
-            // Release 0.3 records neither its version nor whether it has identities.
             ensure!(
-                lone.shared || lone.version.is_none() || place.settings.exists(),
+                lone.shared || place.settings.exists(),
                 "the node of `tidings start` has identities, which new settings would lack; copy its \
                  settings to {}, and repeat this command",
                 place.settings.display()

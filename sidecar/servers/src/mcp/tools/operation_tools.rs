@@ -29,7 +29,7 @@ use crate::operations::cluster::{
 use crate::operations::context::{Context, OperationError};
 use crate::operations::definition::Request;
 use crate::operations::history::ReadHistory;
-use crate::operations::jobs::{ChangeJob, SearchJobs};
+use crate::operations::jobs::{ChangeJob, ListJobs};
 
 pub(super) static CLUSTER: LazyLock<Vec<OperationTool>> = LazyLock::new(|| {
     vec![
@@ -173,7 +173,7 @@ async fn claims(request: ListClaims, context: Context) -> Result<ClaimPage, Tool
     Ok(page)
 }
 
-async fn list_jobs(mut request: SearchJobs, context: Context) -> Result<ListJobsResult, ToolError> {
+async fn list_jobs(mut request: ListJobs, context: Context) -> Result<ListJobsResult, ToolError> {
     request.payloads.get_or_insert(true);
     loop {
         let page = request.clone().run(&context).await?;

@@ -23,10 +23,6 @@ impl Client {
         if metadata.is_empty() {
             return self.subscribe_to_subject(&subject, queue).await;
         }
-        if !self.info.tidings_sub_metadata {
-            self.subscribe(pattern, queue).await?;
-            return self.update(pattern, metadata).await;
-        }
         let json = metadata.as_json();
         let sizes = format!("{} {}", HEADERS.len(), HEADERS.len() + json.len());
         self.write(format!(

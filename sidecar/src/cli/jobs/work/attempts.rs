@@ -179,11 +179,7 @@ impl Attempts {
             variables.extend([
                 ("TIDINGS_JOB_ID", header("Tidings-Job")),
                 ("TIDINGS_JOB_ATTEMPT", header("Tidings-Attempt")),
-                // A node of release 0.5 does not send this header, so assume a redelivery.
-                (
-                    "TIDINGS_JOB_REDELIVERED",
-                    job.headers.get("Tidings-Redelivered").unwrap_or("true"),
-                ),
+                ("TIDINGS_JOB_REDELIVERED", header("Tidings-Redelivered")),
             ]);
             let report = |line| drop(progress.try_send((key, line)));
             let mut unsent = BytesMut::new();
