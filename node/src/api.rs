@@ -11,9 +11,8 @@ pub mod access {
     pub use crate::core::access::grant::Disallowed;
     pub use crate::core::access::handle::Access;
     pub use crate::core::access::permissions::{
-        Denied, Permissions, Responses, RuleError, Rules, SubscribeRule, Visibility,
+        Denied, Permissions, Responses, Right, RuleError, Rules, SubscribeRule, Visibility,
     };
-    pub use crate::core::access::rights::{Right, Rights};
     pub use crate::core::access::user::User;
     pub use crate::features::operations::Operation;
 }
@@ -78,8 +77,7 @@ pub mod config {
     pub use tidings_bounds::{Count, CountError, Time, TimeError, parse_duration};
     pub use tidings_membership::Config as GossipConfig;
     pub use tidings_transport::{
-        Config as LinksConfig, CongestionControl, Connecting, LinkOptions, Net, Proxy, SystemNet,
-        TcpOrigin,
+        Config as LinksConfig, CongestionControl, Connecting, Net, Proxy, SystemNet, TcpOrigin,
     };
 
     pub use crate::core::limits::Limits;
@@ -181,11 +179,10 @@ pub mod jobs {
     pub use crate::features::jobs::guard::ScheduledRun;
     pub use crate::features::jobs::id::{JobId, JobIdError};
     pub use crate::features::jobs::info::{
-        JobAction, JobChanges, JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobSearch,
-        JobState, JobStream, JobTopic, JobTopics, NextStream, PayloadStart, ScheduleHistory,
-        StopReason,
+        JobAction, JobChanges, JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState,
+        JobStream, JobTopic, JobTopics, NextStream, PayloadStart, ScheduleHistory, StopReason,
     };
-    pub use crate::features::jobs::options::{Due, JobOptions, SubmitOptions};
+    pub use crate::features::jobs::options::{Due, JobOptions};
     pub use crate::features::jobs::schedule::{Schedule, ScheduleError};
     pub use crate::features::jobs::stats::{JobHandOver, JobStats, TopicBacklog};
     pub use crate::features::jobs::store::repair::{

@@ -8,6 +8,9 @@
 //! The names on this page are enough for a first program, and the [guide] shows them at work. The
 //! modules have everything else.
 //!
+//! Structs of options and settings get further fields in later releases, so end each of their literals
+//! with `..Default::default()`.
+//!
 //! The Cargo features `jobs` and `schemas` are on by default. The guide says
 //! [what changes without them](guide#a-smaller-build).
 

@@ -28,8 +28,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 use tidings::Identity;
-use tidings::config::{ConfigError, LinkOptions};
-use tidings_servers::auth::TokenKeysConfig;
+use tidings::config::ConfigError;
 use tidings_servers::{Config, gateway};
 
 use convert::convert;
@@ -98,11 +97,8 @@ pub(crate) struct Settings {
     pub(crate) config: Config,
     /// Whether `data_dir` is [`NO_DATA_DIR`]. `config` has no directory then, as if the setting were missing.
     pub(crate) is_in_memory: bool,
-    /// The keys of `[links]` that `config` does not have.
-    pub(crate) link_options: LinkOptions,
     /// The node's identity, if the configuration names a TLS directory.
     pub(crate) identity: Option<Identity>,
-    pub(crate) token_keys: TokenKeysConfig,
     /// Variables that begin with `TIDINGS_` and set nothing, each with the one that was
     /// probably meant. They are not an error, because other programs may use such names.
     pub(crate) unknown_variables: Vec<String>,
@@ -160,8 +156,9 @@ impl SettingsArgs {
         let mut layers: Vec<_> = layers.collect();
         layers.splice(..0, open_telemetry::read(&environment, &layers));
         let unresolved = host_names::resolve(&mut layers, host_names::system_lookup)?;
-        let (mut config, link_options, identity) = combine(layers)?;
+        let (mut config, identity) = combine(layers)?;
         config.access = access;
+        config.keys = token_keys;
         let unwanted = config
             .node
             .data_dir
@@ -169,9 +166,7 @@ impl SettingsArgs {
         Ok(Settings {
             config,
             is_in_memory: unwanted.is_some(),
-            link_options,
             identity,
-            token_keys,
             unknown_variables,
             unresolved,
         })
@@ -192,7 +187,7 @@ impl SettingsArgs {
 
 /// Combines the layers one at a time, so that an error names the layer that
 /// caused it. An invalid value is ignored if a later layer replaces it.
-fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, LinkOptions, Option<Identity>)> {
+fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
     let mut merged = known::defaults();
     let (mut result, mut from) = (evaluate(&merged), "the defaults".to_owned());
     for Layer { source, values } in layers {
@@ -208,11 +203,8 @@ fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, LinkOptions, Option<Id
 
 /// Builds and checks the configuration from merged values, and loads its identity. `tidings run`
 /// and `tidings config check` share this function, so they accept the same settings.
-fn evaluate(merged: &Json) -> Result<(Config, LinkOptions, Option<Identity>), String> {
-    let (config, link_options) = deserialize(merged)?;
-    link_options
-        .check(&config.node.links)
-        .map_err(|error| format!("links.{error}"))?;
+fn evaluate(merged: &Json) -> Result<(Config, Option<Identity>), String> {
+    let config = deserialize(merged)?;
     let with_cause = |error: &dyn Error| match error.source() {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
@@ -228,21 +220,17 @@ fn evaluate(merged: &Json) -> Result<(Config, LinkOptions, Option<Identity>), St
             ConfigError::NoCertificates => format!("{error}; {MAKE_CERTIFICATES}"),
             error => error.to_string(),
         })?;
-    Ok((config, link_options, identity))
+    Ok((config, identity))
 }
 
 /// Builds the configuration. The flattened parts of [`Config`] are read on
 /// their own: through Serde's `flatten`, errors would not name the key.
-fn deserialize(merged: &Json) -> Result<(Config, LinkOptions), String> {
+fn deserialize(merged: &Json) -> Result<Config, String> {
     fn part<T: DeserializeOwned>(values: &Json) -> Result<T, String> {
         let read = serde_path_to_error::deserialize(values);
         read.map_err(|error| format!("{}: {}", error.path(), error.inner()))
     }
-    let mut values = convert("", merged, &known::defaults())?;
-    let link_options = part(&values["links"]).map_err(|error| format!("links.{error}"))?;
-    if let Some(links) = values["links"].as_object_mut() {
-        links.remove("udp");
-    }
+    let values = convert("", merged, &known::defaults())?;
     let of_node = serde_json::to_value(tidings::Config::default()).unwrap_or_default();
     let values = values.as_object().cloned().unwrap_or_default().into_iter();
     let (node, rest): (Map<_, _>, Map<_, _>) =
@@ -250,12 +238,11 @@ fn deserialize(merged: &Json) -> Result<(Config, LinkOptions), String> {
     let rest = rest.into();
     let (node, http_server) = (part(&node.into())?, part(&rest)?);
     let config: Config = part(&rest)?;
-    let config = Config {
+    Ok(Config {
         node,
         http_server,
         ..config
-    };
-    Ok((config, link_options))
+    })
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ pub(crate) async fn check(links: &Links, listens_on_tcp: bool) -> Checkup {
     };
     Checkup {
         listens_on_tcp,
-        is_udp_off: !links.options.udp,
+        is_udp_off: !links.config.udp,
         socket_buffer_bytes: links.tasks.net().socket_buffer_bytes(),
         peers: join_all(all.iter().map(check)).await,
     }

@@ -101,39 +101,10 @@ pub struct Config {
     /// ports of the peers. Where it fails, the node tries plain TCP. By default the program `tidings`
     /// follows `HTTPS_PROXY` and `NO_PROXY` once plain TCP has failed.
     pub proxy: Option<Proxy>,
-}
 
-/// Further settings of a node's links, which stand in the same table as those of [`Config`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct LinkOptions {
     /// Whether links may run over UDP, default true. Turn it off in a network that throttles UDP, so
     /// that all links of this node run over TCP.
     pub udp: bool,
-}
-
-impl LinkOptions {
-    /// Checks that the options fit the other settings.
-    ///
-    /// # Errors
-    /// Both UDP and TCP are off.
-    pub fn check(&self, config: &Config) -> Result<(), ConfigError> {
-        if self.udp || config.tcp {
-            return Ok(());
-        }
-        let problem = "it cannot be off while tcp is off too".to_owned();
-        Err(ConfigError {
-            field: "udp",
-            problem,
-        })
-    }
-}
-
-impl Default for LinkOptions {
-    fn default() -> Self {
-        Self { udp: true }
-    }
 }
 
 /// The facts about its node that a transport needs besides the settings.
@@ -194,6 +165,8 @@ impl Config {
         } else if redial_max < redial_min {
             let bound = format!("at least redial_min, {redial_min}");
             ("redial_max", problem(redial_max, "too short", &bound))
+        } else if !self.udp && !self.tcp {
+            ("udp", "it cannot be off while tcp is off too".to_owned())
         } else {
             return Ok(());
         };
@@ -236,6 +209,7 @@ impl Default for Config {
             relay_bytes_per_second_max: Count::of::<{ 128 << 20 }>(),
             tcp: true,
             proxy: None,
+            udp: true,
         }
     }
 }

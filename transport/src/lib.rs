@@ -48,7 +48,7 @@ pub use budget::{Budget, BudgetShare};
 pub use changes::{ChangeSink, ChangeSource, Pending};
 pub use checkup::diagnosis::{Diagnosis, Verdict};
 pub use checkup::{Checkup, PeerCheckup};
-pub use config::{Config, ConfigError, LinkOptions, Local};
+pub use config::{Config, ConfigError, Local};
 pub use congestion::CongestionControl;
 pub use control::gossip_inbox::GossipReceiver;
 pub use control::questions::{Answering, AskError};

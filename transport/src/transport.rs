@@ -31,8 +31,8 @@ use crate::wire::control::KIND_BYTES;
 use crate::wire::frame::FRAME_BYTES_MAX;
 use crate::wire::inquiry::Inquiry;
 use crate::{
-    AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, LinkOptions,
-    LinkPath, Local, Net, Peer, Receive, Stats, StreamListener, quic,
+    AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, LinkPath,
+    Local, Net, Peer, Receive, Stats, StreamListener, quic,
 };
 
 /// A node's end of all its links.
@@ -96,24 +96,6 @@ impl Transport {
         tasks: TaskTracker,
         token: CancellationToken,
     ) -> Result<(Self, GossipReceiver), StartError> {
-        let settings = (config, LinkOptions::default());
-        Self::start_with(settings, local, identity, net, receiver, tasks, token)
-    }
-
-    /// Like [`start`](Self::start), with further options.
-    ///
-    /// # Errors
-    /// See [`StartError`].
-    pub fn start_with(
-        (config, options): (Config, LinkOptions),
-        local: Local,
-        identity: Identity,
-        net: Arc<dyn Net>,
-        receiver: Arc<dyn Receive>,
-        tasks: TaskTracker,
-        token: CancellationToken,
-    ) -> Result<(Self, GossipReceiver), StartError> {
-        options.check(&config)?;
         Count::<1, FRAME_BYTES_MAX>::try_from(local.frame_bytes_max).map_err(StartError::Frame)?;
         config.check(local.frame_bytes_max)?;
         let credentials = Credentials::new(&config, &identity, net.clone())?;
@@ -139,15 +121,7 @@ impl Transport {
         let local = Local { listen, ..local };
         let token = token.child_token();
         let tasks = Tasks::new(net, tasks, token.clone());
-        let links = Links::new(
-            run,
-            config,
-            options,
-            local,
-            (endpoint, socket),
-            credentials,
-            tasks,
-        );
+        let links = Links::new(run, config, local, (endpoint, socket), credentials, tasks);
         let links = Arc::new(links);
         let gossip = GossipReceiver::new(links.gossip_inbox.clone(), token.clone());
         let handshake = Arc::new(Handshake {

@@ -10,5 +10,4 @@ pub(crate) mod handle;
 mod inboxes;
 pub(crate) mod permissions;
 mod reply_permits;
-pub(crate) mod rights;
 pub(crate) mod user;

@@ -5,7 +5,7 @@
 //! are [checked at once](crate::Node::may_begin). The session checks the others when it knows the topic.
 //! `docs/reference/rights.md` is generated from the table.
 
-use crate::core::access::rights::Right::{
+use crate::core::access::permissions::Right::{
     self, Describe, History, Operate, Publish, Submitter, Subscribe, ViewEverything, ViewMembers,
     ViewScope, Work,
 };

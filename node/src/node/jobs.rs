@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidings_identity::Identity;
 use tidings_membership::View;
-use tidings_transport::{LinkOptions, Net, SystemNet};
+use tidings_transport::{Net, SystemNet};
 
 use super::Node;
 use super::config::Config;
@@ -27,20 +27,7 @@ impl Node {
         config: Config,
         identity: Option<Identity>,
     ) -> Result<Self, StartError> {
-        Self::start_guarded_with(config, LinkOptions::default(), identity).await
-    }
-
-    /// Like [`start_guarded`](Self::start_guarded), with further options for the links.
-    ///
-    /// # Errors
-    /// As [`start_on`](Self::start_on).
-    pub async fn start_guarded_with(
-        config: Config,
-        options: LinkOptions,
-        identity: Option<Identity>,
-    ) -> Result<Self, StartError> {
         let mut setup = Setup::on(Arc::new(SystemNet));
-        setup.options = options;
         setup.jobs.is_guarded = true;
         Self::start_with(config, identity, setup).await
     }

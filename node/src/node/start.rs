@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tidings_bounds::RecentCases;
 use tidings_identity::{ClusterName, Identity, NodeRun};
 use tidings_membership::{Credentials, EventSink, Membership, Pipe};
-use tidings_transport::{Budget, LinkOptions, Local, Net, SystemNet, Transport};
+use tidings_transport::{Budget, Local, Net, SystemNet, Transport};
 use tokio::sync::{OnceCell, Semaphore, SetOnce, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -86,12 +86,7 @@ impl Node {
         identity: Option<Identity>,
         setup: Setup,
     ) -> Result<Self, StartError> {
-        let Setup {
-            net,
-            options,
-            storage,
-            ..
-        } = setup;
+        let Setup { net, storage, .. } = setup;
         config.check(identity.as_ref())?;
         let name = config.name_with(identity.as_ref());
         let cluster = config.cluster_with(identity.as_ref());
@@ -162,7 +157,6 @@ impl Node {
         let (to_answer, questions) = mpsc::unbounded_channel();
         let network = Network {
             config: &config,
-            options,
             cluster: &cluster,
             stored: &stored,
             net: &net,
@@ -281,7 +275,6 @@ impl Node {
 /// The choices for a start that are not settings.
 pub(super) struct Setup {
     pub(super) net: Arc<dyn Net>,
-    pub(super) options: LinkOptions,
     pub(super) storage: Storage,
     #[cfg(feature = "jobs")]
     pub(super) jobs: ServiceSetup,
@@ -298,7 +291,6 @@ impl Setup {
     pub(super) fn on(net: Arc<dyn Net>) -> Self {
         Self {
             net,
-            options: LinkOptions::default(),
             storage: Storage::DataDirectory,
             #[cfg(feature = "jobs")]
             jobs: ServiceSetup::default(),
@@ -324,7 +316,6 @@ fn lacking(_: &Config) -> &'static [&'static str] {
 /// The parts of a starting node that its links and its membership need.
 struct Network<'a> {
     config: &'a Config,
-    options: LinkOptions,
     cluster: &'a ClusterName,
     stored: &'a Stored,
     net: &'a Arc<dyn Net>,
@@ -411,8 +402,8 @@ impl Network<'_> {
             budget: Arc::clone(self.budget),
         };
         let (signer, trust) = (identity.signer(), identity.trust()?);
-        let (transport, inbound) = Transport::start_with(
-            (config.links.clone(), self.options),
+        let (transport, inbound) = Transport::start(
+            config.links.clone(),
             local,
             identity,
             net.clone(),

@@ -15,10 +15,10 @@ use crate::features::jobs::actions::BulkChange;
 use crate::features::jobs::error::JobError;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{
-    JobAction, JobChanges, JobFilter, JobInfo, JobPage, JobReceipt, JobSearch, JobState, JobStream,
-    JobTopics, NextStream,
+    JobAction, JobChanges, JobFilter, JobInfo, JobPage, JobReceipt, JobStream, JobTopics,
+    NextStream,
 };
-use crate::features::jobs::options::{JobOptions, SubmitOptions};
+use crate::features::jobs::options::JobOptions;
 use crate::features::jobs::protocol::WorkerProfile;
 use crate::features::jobs::queries::Sight;
 use crate::features::jobs::resumption::Resumption;
@@ -67,41 +67,29 @@ impl Session {
     /// # }
     /// ```
     ///
+    /// The options can delay the job, or make it a schedule. A schedule has a name in place of a key. If that name exists,
+    /// the receipt says that it is a duplicate, and the future must be awaited for the schedule to be replaced.
+    ///
+    /// ```
+    /// # async fn example(session: tidings::Session) -> Result<(), Box<dyn std::error::Error>> {
+    /// use tidings::Message;
+    /// use tidings::jobs::{JobOptions, Schedule};
+    ///
+    /// let daily = Schedule::cron("daily", "0 9 * * MON-FRI", "Europe/Berlin")?;
+    /// let options = JobOptions { schedule: Some(daily), ..JobOptions::default() };
+    /// session.submit(Message::new("report.sales".parse()?, "{}"), &options).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
-    /// When the job breaks a rule for messages, or the node has no room for it. If the store fails or
+    /// When the job breaks a rule for messages, is due more than ten years ahead, or the node has no room for it. If the store fails or
     /// the node stops while the job waits for its copy, the job may run although the call has failed.
     /// A [key](JobOptions::key) makes it safe to submit it again.
     pub fn submit(
         &self,
         message: Message,
         options: &JobOptions,
-    ) -> impl Future<Output = Result<JobReceipt, JobError>> + Send + use<> {
-        self.submit_with(message, &options.clone().into())
-    }
-
-    /// Like [`submit`](Self::submit), but the job may be delayed or recurring.
-    ///
-    /// A schedule has a name in place of a key. If that name exists, the receipt says that it is a
-    /// duplicate, and the future must be awaited for the schedule to be replaced.
-    ///
-    /// ```
-    /// # async fn example(session: tidings::Session) -> Result<(), Box<dyn std::error::Error>> {
-    /// use tidings::Message;
-    /// use tidings::jobs::{Schedule, SubmitOptions};
-    ///
-    /// let mut options = SubmitOptions::default();
-    /// options.schedule = Some(Schedule::cron("daily", "0 9 * * MON-FRI", "Europe/Berlin")?);
-    /// session.submit_with(Message::new("report.sales".parse()?, "{}"), &options).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// As [`submit`](Self::submit). Also when the job is due more than ten years ahead.
-    pub fn submit_with(
-        &self,
-        message: Message,
-        options: &SubmitOptions,
     ) -> impl Future<Output = Result<JobReceipt, JobError>> + Send + use<> {
         let submitted = self.state.submit(message, options);
         let state = Arc::clone(&self.state);
@@ -115,7 +103,7 @@ impl Session {
     /// except that a job which is not due lets later ones pass.
     ///
     /// # Errors
-    /// When the session has ended, may not [work](crate::access::Rights::work) on the pattern, or has 256 workers. Also when
+    /// When the session has ended, may not [work](crate::access::Permissions::work) on the pattern, or has 256 workers. Also when
     /// `slots` is 0 or more than 4,096.
     pub fn work(&self, pattern: &Pattern, slots: usize) -> Result<Worker, JobError> {
         let state = &self.state;
@@ -236,21 +224,13 @@ impl Jobs {
     ///
     /// # Errors
     /// When the session has ended, or `filter.after` is not from an earlier page.
-    pub async fn list(&self, filter: JobFilter) -> Result<JobPage, JobError> {
-        self.search(filter.into()).await
-    }
-
-    /// Like [`list`](Self::list), with further options.
-    ///
-    /// # Errors
-    /// As `list`.
-    pub async fn search(&self, mut search: JobSearch) -> Result<JobPage, JobError> {
-        if let Some((user, key)) = self.0.access.user().zip(search.serial.as_mut())
+    pub async fn list(&self, mut filter: JobFilter) -> Result<JobPage, JobError> {
+        if let Some((user, key)) = self.0.access.user().zip(filter.serial.as_mut())
             && !user.has_serial_key(key)
         {
             *key = user.serial_key(key);
         }
-        self.while_open(self.0.router().list(&*self.0, search))
+        self.while_open(self.0.router().list(&*self.0, filter))
             .await
     }
 
@@ -302,44 +282,14 @@ impl Jobs {
         self.change(id, JobAction::Delete).await
     }
 
-    /// Changes all jobs of the matching topics that are in this state. Without a state, it cancels waiting
-    /// and running jobs, retries failed and expired ones, and deletes those that have ended. It spares schedules.
+    /// Cancels, retries or deletes all jobs of the matching topics, or counts them.
     ///
     /// This is not a transaction. If the future is dropped, the remaining jobs stay unchanged.
     ///
     /// # Errors
-    /// When the session has ended, or the action is impossible in this state.
-    pub async fn change_all(
-        &self,
-        action: JobAction,
-        pattern: Pattern,
-        state: Option<JobState>,
-    ) -> Result<JobChanges, JobError> {
-        self.change_many(BulkChange::new(action, pattern, state))
-            .await
-    }
-
-    /// Counts the jobs that [`change_all`](Self::change_all) would change.
-    ///
-    /// # Errors
-    /// As `change_all`.
-    pub async fn count_all(
-        &self,
-        action: JobAction,
-        pattern: Pattern,
-        state: Option<JobState>,
-    ) -> Result<JobChanges, JobError> {
-        let mut bulk = BulkChange::new(action, pattern, state);
-        bulk.is_dry_run = true;
-        self.change_many(bulk).await
-    }
-
-    /// Like [`change_all`](Self::change_all), with further options.
-    ///
-    /// # Errors
-    /// As `change_all`.
+    /// When the session has ended, or the action is impossible in the state that `bulk` names.
     pub async fn change_many(&self, bulk: BulkChange) -> Result<JobChanges, JobError> {
-        self.while_open(self.0.router().change_all(&*self.0, bulk))
+        self.while_open(self.0.router().change_many(&*self.0, bulk))
             .await
     }
 

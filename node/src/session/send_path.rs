@@ -32,7 +32,7 @@ use crate::features::history::recording::Recording;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::{
     error::JobError,
-    options::{PARENT_HEADER, SubmitOptions},
+    options::{JobOptions, PARENT_HEADER},
     submitting::Submitted,
 };
 use crate::features::kept::file::PendingWrite;
@@ -166,7 +166,7 @@ impl SessionState {
     pub(super) fn submit(
         &self,
         mut message: Message,
-        options: &SubmitOptions,
+        options: &JobOptions,
     ) -> Result<Submitted, JobError> {
         if is_inbox(&message.topic) {
             return Err(JobError::Invalid("a reply inbox takes no jobs"));
@@ -190,7 +190,7 @@ impl SessionState {
         let submitter = (self.id.number(), &self.routes.scope, &**sender);
 
         let of_user = self.access.user().zip(options.serial.as_ref());
-        let of_user = of_user.map(|(user, key)| SubmitOptions {
+        let of_user = of_user.map(|(user, key)| JobOptions {
             serial: Some(user.serial_key(key)),
             ..options.clone()
         });

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::iter::from_fn;
 
-use tidings::access::{Access, Permissions, Rights, User};
+use tidings::access::{Access, Permissions, User};
 use tidings::claims::ClaimOptions;
 use tidings::config::{Count, Time};
 use tidings::errors::{OpenError, SubscribeError};
@@ -27,7 +27,7 @@ fn open(node: &Node, access: &Access) -> Result<(Session, Inbox), OpenError> {
 }
 
 fn user(name: &str) -> Access {
-    Access::of_user(&User::new(name).unwrap(), Rights::default())
+    Access::of_user(&User::new(name).unwrap(), Permissions::default())
 }
 
 fn topic(number: usize) -> Topic {

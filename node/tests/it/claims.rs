@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings::access::{Access, Denied, Rights, Rules};
+use tidings::access::{Access, Denied, Permissions, Rules};
 use tidings::claims::{ClaimError, ClaimOptions, ClaimWait, WaitCode};
 use tidings::requests::RequestError;
 use tidings::{Config, Delivery, Message, Node, Scope, SessionOptions, SubscribeOptions, Topic};
@@ -161,8 +161,8 @@ async fn subscription_neither_forges_a_claim_nor_is_silenced_by_one() {
 #[tokio::test]
 async fn claim_ends_with_the_right_to_work() {
     let node = Node::start(Config::default(), None).await.unwrap();
-    let mut rights = Rights::default();
-    let access = Access::with_rights("auditor", rights.clone());
+    let mut rights = Permissions::default();
+    let access = Access::new("auditor", rights.clone());
     let (session, _inbox) = node
         .session(SessionOptions {
             access: access.clone(),
@@ -171,7 +171,7 @@ async fn claim_ends_with_the_right_to_work() {
         .unwrap();
     let claim = session.claim_with(&planner(), lasting(true)).await.unwrap();
     rights.work = Some(Rules::only([]));
-    access.change_rights(rights);
+    access.change(rights);
     assert!(!claim.is_held());
     assert_eq!(
         session.claim(&planner()).await.unwrap_err(),

@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
-use tidings::access::{Access, Denied, Permissions, Rights, Rules};
+use tidings::access::{Access, Denied, Permissions, Rules};
 use tidings::assured::{AssuredOptions, WaitFor};
 use tidings::history::{HistoryError, Notice, Retention, Start};
 use tidings::{
@@ -519,16 +519,16 @@ async fn reading_needs_the_right_to_subscribe_and_changing_a_right_of_its_own() 
     for topic in ["team.shop", "team.secret"] {
         admin.broadcast(message(topic, topic)).unwrap();
     }
-    let mut rights = Rights::from(Permissions {
+    let rights = Permissions {
+        history: Some(false),
         subscribe: Rules {
             allow: None,
             deny: vec!["team.secret".parse().unwrap()],
         },
         ..Permissions::default()
-    });
-    rights.history = Some(false);
+    };
     let options = SessionOptions {
-        access: Access::with_rights("agent", rights),
+        access: Access::new("agent", rights),
         ..SessionOptions::default()
     };
     let history = node.session(options).unwrap().0.history();

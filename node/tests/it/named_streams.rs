@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use tidings::access::{Access, Rights, Rules};
+use tidings::access::{Access, Permissions, Rules};
 use tidings::config::Count;
 use tidings::streams::{
     FollowError, FoundStream, NamedStreamOptions, STOPPED_REASON, StreamEnd, StreamError,
@@ -30,13 +30,14 @@ async fn find(session: &Session, name: &str) -> Result<FoundStream, FollowError>
 
 /// Returns a session that may subscribe to these topics, and not work on them.
 fn user(node: &Node, topics: &str, may_publish: bool) -> Session {
-    let mut rights = Rights::default();
-    rights.permissions.subscribe =
-        Rules::only([topics, "stream.>"].map(|rule| rule.parse().unwrap()));
-    rights.permissions.publish = Rules::only(may_publish.then(|| topics.parse().unwrap()));
-    rights.work = Some(Rules::only([]));
+    let rights = Permissions {
+        subscribe: Rules::only([topics, "stream.>"].map(|rule| rule.parse().unwrap())),
+        publish: Rules::only(may_publish.then(|| topics.parse().unwrap())),
+        work: Some(Rules::only([])),
+        ..Permissions::default()
+    };
     let options = SessionOptions {
-        access: Access::with_rights("user", rights),
+        access: Access::new("user", rights),
         ..SessionOptions::default()
     };
     node.session(options).unwrap().0

@@ -167,28 +167,21 @@ impl Identities {
     /// See [`IdentitiesError`].
     pub fn new(config: &IdentitiesConfig) -> Result<Self, IdentitiesError> {
         let identities = Self::default();
-        identities.replace(config)?;
+        identities.replace(config, TokenKeys::default())?;
         Ok(identities)
     }
 
-    /// Replaces the node's own identities and rates. Those of the cluster's policy stay.
+    /// Replaces the node's own identities, rates and keys for signed tokens. Those of the cluster's policy stay.
     ///
     /// An identity whose name, secret and scope are unchanged keeps its
     /// sessions, with its new permissions. All other sessions end. Every session ends when the
     /// first identity is added or the last one is removed. This takes time for each subscription.
     ///
-    /// # Errors
-    /// See [`IdentitiesError`]. Nothing has changed then.
-    pub fn replace(&self, config: &IdentitiesConfig) -> Result<(), IdentitiesError> {
-        self.change(|sources| sources.settings = config.clone())
-    }
-
-    /// Like [`replace`](Self::replace), and also replaces the node's own keys for signed tokens. Users whose
-    /// key is gone are disconnected. A node with keys admits nobody without credentials.
+    /// Users whose key is gone are disconnected. A node with keys admits nobody without credentials.
     ///
     /// # Errors
-    /// As [`replace`](Self::replace).
-    pub fn replace_with_keys(
+    /// See [`IdentitiesError`]. Nothing has changed then.
+    pub fn replace(
         &self,
         config: &IdentitiesConfig,
         keys: TokenKeys,
@@ -278,9 +271,9 @@ impl Identities {
                 merged
                     .identities
                     .extend_from_slice(&sources.settings.identities);
-                merged.warnings_with_keys(&keys)
+                merged.warnings(&keys)
             }
-            None => sources.settings.warnings_with_keys(&keys),
+            None => sources.settings.warnings(&keys),
         }
     }
 
@@ -600,16 +593,22 @@ mod tests {
             .await
             .unwrap();
         assert!(everybody.is_open_access);
-        identities.replace(&settings("")).unwrap();
+        identities
+            .replace(&settings(""), TokenKeys::default())
+            .unwrap();
         assert!(!everybody.access.is_withdrawn(), "nothing has changed");
         let anonymous = identity("a", "anonymous = true");
-        identities.replace(&settings(&anonymous)).unwrap();
+        identities
+            .replace(&settings(&anonymous), TokenKeys::default())
+            .unwrap();
         assert!(everybody.access.is_withdrawn() && !identities.is_open());
         let client = identities
             .authenticate(ClientCredentials::Nothing, HERE)
             .await
             .unwrap();
-        identities.replace(&settings("")).unwrap();
+        identities
+            .replace(&settings(""), TokenKeys::default())
+            .unwrap();
         assert!(client.access.is_withdrawn() && identities.is_open());
     }
 
@@ -771,7 +770,7 @@ mod tests {
             admit("gone", "1").await.unwrap().access,
         ];
         let wrong = settings(&of("kept", "plain"));
-        assert!(identities.replace(&wrong).is_err());
+        assert!(identities.replace(&wrong, TokenKeys::default()).is_err());
         assert!(!gone.is_withdrawn(), "what is wrong changes nothing");
         let after = [
             of("kept", &first),
@@ -779,7 +778,9 @@ mod tests {
             of("new", &second),
         ]
         .concat();
-        identities.replace(&settings(&after)).unwrap();
+        identities
+            .replace(&settings(&after), TokenKeys::default())
+            .unwrap();
         assert_eq!(
             [&kept, &changed, &gone].map(Access::is_withdrawn),
             [false, true, true]

@@ -11,7 +11,7 @@ use tidings::Identity;
 use tidings::config::ConfigError;
 use tidings::identity::IdentityError;
 
-use crate::auth::{Admit, IdentitiesConfig};
+use crate::auth::{Admit, IdentitiesConfig, TokenKeysConfig};
 use crate::gateway::GatewayConfig;
 use crate::http::HttpConfig;
 use crate::otlp::TracingConfig;
@@ -52,6 +52,9 @@ pub struct Config {
     /// In a file they stand next to the settings above.
     #[serde(flatten)]
     pub access: IdentitiesConfig,
+    /// The node's own keys for signed tokens. They contain secrets, and so are not serialised.
+    #[serde(skip)]
+    pub keys: TokenKeysConfig,
     /// Settings of the node. In a file they stand next to the settings above.
     #[serde(flatten)]
     pub node: tidings::Config,
@@ -87,6 +90,7 @@ impl Default for Config {
             tracing: TracingConfig::default(),
             gateway: GatewayConfig::default(),
             access: IdentitiesConfig::default(),
+            keys: TokenKeysConfig::default(),
             node: tidings::Config::default(),
         }
     }

@@ -2,7 +2,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use tidings::config::{ConfigError, LinkOptions};
+use tidings::config::ConfigError;
 use tidings::errors::StartError;
 use tidings::gateway::Guest;
 use tidings::{Identity, Node};
@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tracing::info;
 
 use crate::api::DrainJobs;
-use crate::auth::{Identities, IdentitiesError, TokenKeys};
+use crate::auth::{Identities, IdentitiesError, TokenKeyError};
 use crate::gateway::{self, Clients, Gateway, GatewayConfig, TlsError, UnixSocketListener};
 use crate::http::{HttpConfig, SidecarStatus};
 use crate::listeners::PortTaken;
@@ -62,34 +62,8 @@ impl Sidecar {
     /// # Errors
     /// See [`SidecarError`]. Nothing is left running then.
     pub async fn start(config: Config, identity: Option<Identity>) -> Result<Self, SidecarError> {
-        Self::start_with(config, LinkOptions::default(), identity).await
-    }
-
-    /// Like [`start`](Self::start), with further options for the links.
-    ///
-    /// # Errors
-    /// As [`start`](Self::start).
-    pub async fn start_with(
-        config: Config,
-        options: LinkOptions,
-        identity: Option<Identity>,
-    ) -> Result<Self, SidecarError> {
-        Self::start_with_keys(config, options, TokenKeys::default(), identity).await
-    }
-
-    /// Like [`start_with`](Self::start_with), with the node's own keys for signed tokens.
-    ///
-    /// # Errors
-    /// As [`start`](Self::start).
-    pub async fn start_with_keys(
-        config: Config,
-        options: LinkOptions,
-        keys: TokenKeys,
-        identity: Option<Identity>,
-    ) -> Result<Self, SidecarError> {
         config.check(identity.as_ref())?;
-        let identities = Identities::default();
-        identities.replace_with_keys(&config.access, keys)?;
+        let identities = identities_of(&config)?;
         let listeners = BoundListeners::bind(&config).await?;
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
@@ -101,7 +75,7 @@ impl Sidecar {
             Some(dir) => Some((dir.clone(), reload::watch(dir, identity.as_ref()).await)),
             None => None,
         };
-        let node = Node::start_guarded_with(node_config, options, identity).await?;
+        let node = Node::start_guarded(node_config, identity).await?;
         let unfinished = node.token().clone().drop_guard();
         let joins = joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;
@@ -131,7 +105,7 @@ impl Sidecar {
     /// # Errors
     /// If a listener cannot be opened. The node keeps running.
     pub async fn open(node: Node, config: &Config) -> Result<Self, SidecarError> {
-        let identities = Identities::new(&config.access)?;
+        let identities = identities_of(config)?;
         let listeners = BoundListeners::bind(config).await?;
         listeners.open(node, config, identities).await
     }
@@ -152,12 +126,7 @@ impl Sidecar {
     }
 
     /// Reads all certificates again, including those for
-    /// [clients](Gateway::reload), and logs the result.
-    pub async fn reload_and_report(&self) {
-        self.reload_certificates().await;
-    }
-
-    /// Like [`reload_and_report`](Self::reload_and_report), and returns a text for each failure.
+    /// [clients](Gateway::reload), logs the result, and returns a text for each failure.
     pub async fn reload_certificates(&self) -> Vec<String> {
         let mut failures = Vec::new();
         let reloads = &self.status.reloads;
@@ -325,6 +294,12 @@ impl BoundListeners {
     }
 }
 
+fn identities_of(config: &Config) -> Result<Identities, SidecarError> {
+    let identities = Identities::default();
+    identities.replace(&config.access, config.keys.parse(&config.access)?)?;
+    Ok(identities)
+}
+
 fn bind(key: &'static str, addr: Option<SocketAddr>) -> Result<Option<TcpListener>, SidecarError> {
     let Some(addr) = addr else { return Ok(None) };
     let bound = listeners::bind_tcp(addr).map(Some);
@@ -395,6 +370,9 @@ pub enum SidecarError {
     /// The identities or roles are invalid.
     #[error("invalid configuration")]
     Identities(#[from] IdentitiesError),
+    /// A key for signed tokens is invalid.
+    #[error("invalid configuration")]
+    TokenKey(#[from] TokenKeyError),
     /// Spans cannot be exported.
     #[error("cannot export spans to `tracing.endpoint`")]
     Tracing(#[source] Box<dyn std::error::Error + Send + Sync>),

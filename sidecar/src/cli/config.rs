@@ -38,7 +38,7 @@ pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
         ));
     }
     let access = &settings.config.access;
-    for warning in access.warnings_with_keys(&settings.token_keys.parse(access)?) {
+    for warning in access.warnings(&settings.config.keys.parse(access)?) {
         output::write_stderr(format_args!("warning: {warning}"));
     }
     if settings.is_in_memory {
@@ -46,11 +46,8 @@ pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
     }
     settings.config.tracing = settings.config.tracing.without_secrets();
     let mut all = toml::Table::try_from(&settings.config)?;
-    if let Some(toml::Value::Table(links)) = all.get_mut("links") {
-        links.extend(toml::Table::try_from(settings.link_options)?);
-    }
     all.extend(toml::Table::try_from(
-        settings.token_keys.without_secrets(),
+        settings.config.keys.without_secrets(),
     )?);
     output::write_stdout(all.to_string())
 }

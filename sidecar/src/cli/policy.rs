@@ -97,7 +97,7 @@ impl SourceArgs {
     fn read(&self) -> anyhow::Result<(Source, String)> {
         let (source, text) = source::read(&self.source)?;
         let access = &source.policy.access;
-        for warning in access.warnings_with_keys(&source.keys.parse(access)?) {
+        for warning in access.warnings(&source.keys.parse(access)?) {
             output::write_stderr(format_args!("warning: {warning}"));
         }
         if let Some(char) = text.chars().find(|char| is_invisible(*char)) {

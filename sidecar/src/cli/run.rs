@@ -128,9 +128,7 @@ async fn run_once(
     };
     let Settings {
         mut config,
-        link_options,
         identity,
-        token_keys,
         unknown_variables,
         unresolved,
         ..
@@ -168,9 +166,8 @@ async fn run_once(
             files.data.display()
         );
     }
-    let keys = token_keys.parse(&config.access)?;
     let sidecar = tokio::select! {
-        started = Sidecar::start_with_keys(config, link_options, keys, identity) => match started {
+        started = Sidecar::start(config, identity) => match started {
             Err(SidecarError::Node(error)) if PortTaken::is_cause_of(&error) => {
                 return Err(PortTaken::udp(listen).into());
             }

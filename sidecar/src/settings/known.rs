@@ -1,13 +1,10 @@
 use serde_json::Value as Json;
-use tidings::config::LinkOptions;
 use tidings_servers::Config;
 
 /// Returns all settings with their defaults, in the form of a settings file. A
 /// default also shows the type of its setting. `null` is a text without a default.
 pub(crate) fn defaults() -> Json {
-    let mut defaults = serde_json::to_value(Config::default()).unwrap_or_default();
-    defaults["links"]["udp"] = LinkOptions::default().udp.into();
-    defaults
+    serde_json::to_value(Config::default()).unwrap_or_default()
 }
 
 /// Returns the default of a setting or table, if the key exists.

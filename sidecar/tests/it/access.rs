@@ -10,6 +10,7 @@ mod table;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use tidings_servers::auth::TokenKeys;
 
 use async_nats::ConnectOptions;
 use data_encoding::BASE64URL_NOPAD;
@@ -270,7 +271,11 @@ async fn message_over_the_limit_of_a_role_ends_the_connection_however_it_is_publ
     let mut config = identities(&server.key);
     let role = config.roles.get_mut("worker").unwrap();
     role.payload_bytes_max = Some(Count::of::<100>());
-    server.sidecar.identities().replace(&config).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&config, TokenKeys::default())
+        .unwrap();
     let headers = "NATS/1.0\r\nTidings-Assured: 1s\r\n\r\n";
     let (payload, head) = ("x".repeat(101), headers.len());
     for publish in [
@@ -328,7 +333,11 @@ async fn reload_disconnects_removed_identities_and_reports_lost_permissions() {
     };
     assert_eq!(worker_password(&before), worker_password(&config));
     // The node compares the hashes, so new salts count as new passwords.
-    server.sidecar.identities().replace(&before).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&before, TokenKeys::default())
+        .unwrap();
     assert_eq!(
         boss.line().await,
         "-ERR 'Authorization Violation'",
@@ -344,7 +353,11 @@ async fn reload_disconnects_removed_identities_and_reports_lost_permissions() {
             .await
             .is_empty()
     );
-    server.sidecar.identities().replace(&config).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&config, TokenKeys::default())
+        .unwrap();
     let lost = r#"-ERR 'Permissions Violation for Subscription to "work.a" (sid "1")'"#;
     assert_eq!(worker.line().await, lost);
     assert!(worker.ask("").await.is_empty(), "it is still there");
@@ -373,15 +386,27 @@ async fn client_is_told_when_a_reload_ends_its_gap_subscription() {
         role.subscribe.as_mut().unwrap().allow = Some(allow.collect());
     };
     worker(&mut config, &["work.>", "$TIDINGS.gaps"]);
-    server.sidecar.identities().replace(&config).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&config, TokenKeys::default())
+        .unwrap();
     let mut client = server.client("worker").await;
     assert!(client.ask("SUB $TIDINGS.gaps 7\r\n").await.is_empty());
     // A change that does not concern the subscription does not end it.
     config.roles.get_mut("worker").unwrap().sessions_max = Some(Count::of::<5>());
-    server.sidecar.identities().replace(&config).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&config, TokenKeys::default())
+        .unwrap();
     assert!(client.ask("").await.is_empty());
     worker(&mut config, &["work.>"]);
-    server.sidecar.identities().replace(&config).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&config, TokenKeys::default())
+        .unwrap();
     let lost = r#"-ERR 'Permissions Violation for Subscription to "$TIDINGS.gaps" (sid "7")'"#;
     assert_eq!(client.line().await, lost);
     assert!(client.ask("UNSUB 7\r\n").await.is_empty());
@@ -395,7 +420,11 @@ async fn first_identity_lets_a_client_with_its_token_reconnect_without_an_error(
     let mut next = async || timeout(DEADLINE, events.recv()).await.unwrap().unwrap();
     assert_eq!(next().await, "connected");
     let config = identities(&server.key);
-    server.sidecar.identities().replace(&config).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&config, TokenKeys::default())
+        .unwrap();
     assert_eq!(next().await, "disconnected");
     assert_eq!(next().await, "connected");
 }
@@ -485,7 +514,7 @@ async fn http_watch_ends_when_its_permission_is_withdrawn() {
     server
         .sidecar
         .identities()
-        .replace(&identities(&server.key))
+        .replace(&identities(&server.key), TokenKeys::default())
         .unwrap();
     let ended = async {
         // The watch checks the permission at the next change or sign of life.

@@ -62,10 +62,7 @@ impl Server {
             .unwrap()
             .parse(&access)
             .unwrap();
-        self.0
-            .identities()
-            .replace_with_keys(&access, keys)
-            .unwrap();
+        self.0.identities().replace(&access, keys).unwrap();
     }
 
     /// Returns a client that listens on `_INBOX.r`, and the node's complaint, which may be empty.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use tidings::jobs::{Due, Job, JobFilter, JobId, JobInfo, JobOptions, JobState, SubmitOptions};
+use tidings::jobs::{Due, Job, JobFilter, JobId, JobInfo, JobOptions, JobState};
 use tidings::{Inbox, Message, Node, Session, SessionOptions};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -68,16 +68,16 @@ impl JobClients {
             };
             let mut payload = serde_json::to_vec(&script).expect("a script is plain data");
             payload.resize(payload.len().max(submission.bytes), b' ');
-            let mut options = SubmitOptions::from(JobOptions {
-                key: submission.keyed.then(|| job.to_string()),
-                ..submission.options().expect("a plan's options were checked")
-            });
-            options.is_key_new = submission.is_key_new;
-            options.serial.clone_from(&submission.serial);
             let delay = Duration::from_millis(submission.after_ms);
-            options.due = (!delay.is_zero()).then_some(Due::After(delay));
+            let options = JobOptions {
+                key: submission.keyed.then(|| job.to_string()),
+                is_key_new: submission.is_key_new,
+                serial: submission.serial.clone(),
+                due: (!delay.is_zero()).then_some(Due::After(delay)),
+                ..submission.options().expect("a plan's options were checked")
+            };
             let message = Message::new(plan::topic(&submission.topic), payload);
-            let receipt = session.submit_with(message, &options);
+            let receipt = session.submit(message, &options);
             let clients = self.clone();
             self.tasks.spawn(async move {
                 clients.record(match receipt.await {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidings::jobs::{BulkChange, Job, JobAction, JobState, Schedule, SubmitOptions};
+use tidings::jobs::{BulkChange, Job, JobAction, JobOptions, JobState, Schedule};
 use tidings::{Inbox, Message, Session, SessionOptions};
 use tokio::time::timeout;
 
@@ -27,11 +27,13 @@ pub(crate) fn submit(clients: &JobClients, plan: SchedulePlan) {
         &plan.schedule.to_string(),
         Duration::from_millis(plan.every_ms),
     );
-    let mut options = SubmitOptions::default();
-    options.schedule = Some(times.expect("a plan's intervals were checked"));
-    options.job.backoff = Duration::ZERO.try_into().expect("a job needs no backoff");
+    let options = JobOptions {
+        schedule: Some(times.expect("a plan's intervals were checked")),
+        backoff: Duration::ZERO.try_into().expect("a job needs no backoff"),
+        ..JobOptions::default()
+    };
     let payload = serde_json::to_vec(&(version, plan)).expect("a plan is plain data");
-    let receipt = session.submit_with(Message::new(plan::topic(TOPIC), payload), &options);
+    let receipt = session.submit(Message::new(plan::topic(TOPIC), payload), &options);
     let recorder = clients.clone();
     clients.tasks.spawn(async move {
         if let Ok(receipt) = receipt.await {

@@ -166,12 +166,12 @@ impl Submission {
         let ttl = self.ttl_ms.map(|ms| time(ms).try_into());
         let deadline = self.deadline_ms.map(|ms| time(ms).try_into());
         Some(JobOptions {
-            key: None,
             copies: self.copies.try_into().ok()?,
             attempts: self.attempts.try_into().ok()?,
             backoff: time(self.backoff_ms).try_into().ok()?,
             ttl: ttl.unwrap_or(Ok(JobOptions::default().ttl)).ok()?,
             deadline: deadline.transpose().ok()?,
+            ..JobOptions::default()
         })
     }
 }

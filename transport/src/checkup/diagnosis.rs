@@ -96,7 +96,7 @@ impl Diagnosis {
 }
 
 pub(crate) async fn diagnose(links: &Links, addr: SocketAddr) -> Diagnosis {
-    if !links.options.udp {
+    if !links.config.udp {
         return over_tcp(links, addr).await;
     }
     let mut udp = pin!(async { timeout(PATIENCE, over_udp(links, addr)).await.ok()? });

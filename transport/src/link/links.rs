@@ -35,7 +35,7 @@ use crate::seed_names::SeedNames;
 use crate::socket::Socket;
 use crate::stats::Counters;
 use crate::wire::control::KIND_BYTES;
-use crate::{CloseCode, Config, Gossiped, LinkOptions, LinkPath, Local, Peer};
+use crate::{CloseCode, Config, Gossiped, LinkPath, Local, Peer};
 
 /// The peers and links of a node, and the state that their tasks share. Performs the effects of
 /// the [`Mesh`].
@@ -48,7 +48,6 @@ pub(crate) struct Links {
     pub(crate) run: NodeRun,
     pub(crate) started_at: Instant,
     pub(crate) config: Config,
-    pub(crate) options: LinkOptions,
     /// `listen` is the address to which the socket is bound.
     pub(crate) local: Local,
     pub(crate) endpoint: Endpoint,
@@ -112,7 +111,6 @@ impl Links {
     pub(crate) fn new(
         run: NodeRun,
         config: Config,
-        options: LinkOptions,
         local: Local,
         (endpoint, socket): (Endpoint, Arc<Socket>),
         credentials: Credentials,
@@ -134,7 +132,6 @@ impl Links {
             run,
             started_at: Instant::now(),
             config,
-            options,
             local,
             endpoint,
             credentials,

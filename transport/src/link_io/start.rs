@@ -59,7 +59,7 @@ async fn accept_lanes(reader: LinkReader) {
 async fn supervise(link: Arc<Link>, guard: ConnectionGuard, links: Arc<Links>) {
     let (peer, incarnation, addr) = (&link.run.node, link.run.incarnation, link.run.addr);
     info!(%peer, %incarnation, %addr, path = %link.path, "link up");
-    if links.options.udp && link.path == LinkPath::Tcp && link.connection.side().is_client() {
+    if links.config.udp && link.path == LinkPath::Tcp && link.connection.side().is_client() {
         warn!(
             %peer, addr = %link.remote,
             "UDP gets no answer, so the link runs over TCP, which is slower; `tidings doctor` tells more"

@@ -1,15 +1,14 @@
 use tidings_membership::{Pattern, Topic};
 
 use super::inboxes;
-use super::permissions::{Denied, Rules, SubscribeRule, Visibility};
-use super::rights::{Right, Rights};
+use super::permissions::{Denied, Permissions, Right, Rules, SubscribeRule, Visibility};
 use super::user::{self, User};
 use crate::core::pattern_tree::PatternTree;
 
 /// Permissions in a form that checks messages quickly, however many rules there are.
 #[derive(Debug)]
 pub(super) struct CompiledPermissions {
-    pub(super) rights: Rights,
+    pub(super) permissions: Permissions,
     work: Rules<Pattern>,
     /// The listed topics on which messages may be published, and those on which they may not.
     publish: PatternTree<bool>,
@@ -30,8 +29,7 @@ pub(crate) struct Target<'a> {
 }
 
 impl CompiledPermissions {
-    pub(super) fn new(rights: Rights) -> Self {
-        let permissions = &rights.permissions;
+    pub(super) fn new(permissions: Permissions) -> Self {
         let Rules { allow, deny } = &permissions.publish;
         let allowed = allow.iter().flatten().map(|pattern| (pattern, true));
         // A denial replaces the permission for an equal pattern.
@@ -49,8 +47,8 @@ impl CompiledPermissions {
         Self {
             publish,
             receive_deny,
-            work: rights.work_rules(),
-            rights,
+            work: permissions.work_rules(),
+            permissions,
             user: None,
             inbox_prefix: None,
             shows_members: false,
@@ -58,19 +56,23 @@ impl CompiledPermissions {
     }
 
     /// Like [`new`](Self::new), for the identity with these inboxes, and with the restrictions of a user if there is one.
-    pub(super) fn of_identity(mut rights: Rights, inbox_prefix: &str, user: Option<&User>) -> Self {
+    pub(super) fn of_identity(
+        mut permissions: Permissions,
+        inbox_prefix: &str,
+        user: Option<&User>,
+    ) -> Self {
         let Some(user) = user else {
             return Self {
                 inbox_prefix: Some(inbox_prefix.into()),
-                ..Self::new(rights)
+                ..Self::new(permissions)
             };
         };
-        let shows_members = rights.permissions.sight != Visibility::Nothing;
-        user::restrict(&mut rights);
+        let shows_members = permissions.sight != Visibility::Nothing;
+        user::restrict(&mut permissions);
         Self {
             user: Some(user.clone()),
             shows_members,
-            ..Self::new(rights)
+            ..Self::new(permissions)
         }
     }
 
@@ -82,7 +84,7 @@ impl CompiledPermissions {
     /// Whether the identity owns this inbox, or may read those of all identities.
     fn reads_inbox(&self, subject: &str) -> bool {
         let own = self.inbox_prefix.as_deref();
-        self.rights.audit != Some(false) || own.is_some_and(|own| subject.starts_with(own))
+        self.permissions.audit != Some(false) || own.is_some_and(|own| subject.starts_with(own))
     }
 
     /// Checks for one right of each group. Without a target, it skips the rights that depend on one.
@@ -104,7 +106,7 @@ impl CompiledPermissions {
         };
         Err(match missing[0] {
             Right::Publish | Right::Submitter => Denied::Publish,
-            Right::Work if self.rights.work.is_some() => Denied::Work,
+            Right::Work if self.permissions.work.is_some() => Denied::Work,
             Right::Subscribe | Right::Work => Denied::Subscribe,
             Right::Describe => Denied::Describe,
             Right::ViewScope | Right::ViewEverything | Right::ViewMembers => Denied::See,
@@ -114,7 +116,7 @@ impl CompiledPermissions {
     }
 
     fn has(&self, right: Right, target: Option<Target<'_>>) -> bool {
-        let permissions = &self.rights.permissions;
+        let permissions = &self.permissions;
         match right {
             Right::Publish => target.is_none_or(|on| self.publishes_all(on.topics)),
             Right::Subscribe => target.is_none_or(|on| self.subscribes(on.topics, None)),
@@ -123,8 +125,8 @@ impl CompiledPermissions {
             Right::Describe => !permissions.describes_nothing,
             Right::ViewScope => permissions.sight >= Visibility::Scope,
             Right::ViewEverything => permissions.sight == Visibility::Everything,
-            Right::Operate => self.rights.may_operate(),
-            Right::History => self.rights.may_change_history(),
+            Right::Operate => self.permissions.may_operate(),
+            Right::History => self.permissions.may_change_history(),
             Right::ViewMembers => {
                 self.shows_members && target.is_none_or(|on| self.receives_all(on.topics))
             }
@@ -134,7 +136,7 @@ impl CompiledPermissions {
     /// Returns whether a subscription to this pattern is allowed, and has no denied part. A leading
     /// wildcard has one, because it matches reserved subjects.
     fn receives_all(&self, pattern: &Pattern) -> bool {
-        let mut deny = self.rights.permissions.subscribe.deny.iter();
+        let mut deny = self.permissions.subscribe.deny.iter();
         self.subscribes(pattern, None)
             && !pattern.as_str().starts_with(['*', '>'])
             && !deny.any(|rule| rule.denies_to(None) && rule.pattern.overlaps(pattern))
@@ -143,13 +145,13 @@ impl CompiledPermissions {
     /// Returns whether a user may send the node this request. It needs no entry in `allow`, because
     /// each request also checks the rights for its topic.
     pub(super) fn lets_user_ask(&self, subject: &Pattern) -> bool {
-        let mut deny = self.rights.permissions.publish.deny.iter();
+        let mut deny = self.permissions.publish.deny.iter();
         self.is_service_for_user(subject) && !deny.any(|rule| rule.overlaps(subject))
     }
 
     /// Like [`lets_user_ask`](Self::lets_user_ask), for the node's reports.
     pub(super) fn lets_user_listen(&self, subject: &Pattern) -> bool {
-        let mut deny = self.rights.permissions.subscribe.deny.iter();
+        let mut deny = self.permissions.subscribe.deny.iter();
         self.is_service_for_user(subject)
             && !deny.any(|rule| rule.denies_to(None) && rule.pattern.overlaps(subject))
     }
@@ -167,7 +169,7 @@ impl CompiledPermissions {
     /// Returns whether a message may be published on this topic.
     pub(super) fn publishes(&self, topic: &Topic) -> bool {
         let topic = &*inboxes::without_prefix(topic, topic.as_str());
-        let mut is_allowed = self.rights.permissions.publish.allow.is_none();
+        let mut is_allowed = self.permissions.publish.allow.is_none();
         let mut is_denied = false;
         self.publish.for_each_match(topic, &mut |allows| {
             is_allowed |= *allows;
@@ -179,7 +181,7 @@ impl CompiledPermissions {
     /// Returns whether messages may be published on every topic that the pattern matches.
     pub(super) fn publishes_all(&self, pattern: &Pattern) -> bool {
         let pattern = &*inboxes::without_prefix(pattern, pattern.as_str());
-        let Rules { allow, deny } = &self.rights.permissions.publish;
+        let Rules { allow, deny } = &self.permissions.publish;
         let allowed = allow
             .as_ref()
             .is_none_or(|allow| allow.iter().any(|rule| rule.covers(pattern)));
@@ -200,7 +202,7 @@ impl CompiledPermissions {
         let pattern = &*inboxes::without_prefix(pattern, pattern.as_str());
         // A member of a queue group takes messages away from the other members.
         let needs_named_group = self.user.is_some() && queue.is_some();
-        let Rules { allow, deny } = &self.rights.permissions.subscribe;
+        let Rules { allow, deny } = &self.permissions.subscribe;
         let allowed = allow.as_ref().map_or(!needs_named_group, |allow| {
             let covering = allow.iter().filter(|rule| rule.pattern.covers(pattern));
             let (groups, plain): (Vec<_>, Vec<_>) = covering.partition(|rule| rule.queue.is_some());
@@ -271,7 +273,7 @@ mod tests {
     use crate::core::access::permissions::Permissions;
 
     fn compile(permissions: Permissions) -> CompiledPermissions {
-        CompiledPermissions::new(permissions.into())
+        CompiledPermissions::new(permissions)
     }
     use proptest::prelude::*;
 

@@ -9,9 +9,9 @@ use tracing::info;
 
 use super::compiled_permissions::Target;
 use super::handle::Access;
+use super::permissions::Right;
 use super::permissions::{Denied, Rules};
 use super::reply_permits::ReplyPermits;
-use super::rights::Right;
 use crate::core::stats::Counters;
 
 /// The permissions of one session, and the reply topics on which it may answer. A session that may
@@ -56,7 +56,7 @@ impl Grant {
             return Ok(false);
         };
         let answers = |allowed| self.replies.answer(topic, allowed, Instant::now());
-        let is_answer = rules.rights.permissions.responses.is_some_and(answers);
+        let is_answer = rules.permissions.responses.is_some_and(answers);
         let counter = &self.counters.denied_publish;
         self.check(is_answer, counter, Denied::Publish, topic.as_str())?;
         Ok(true)
@@ -74,7 +74,7 @@ impl Grant {
         &self,
         read: impl FnOnce(&Rules<Pattern>) -> Option<T>,
     ) -> Option<T> {
-        read(&self.access.rules()?.rights.permissions.publish)
+        read(&self.access.rules()?.permissions.publish)
     }
 
     /// Checks whether the session may publish on every topic that the pattern matches.
@@ -98,7 +98,7 @@ impl Grant {
     #[cfg(feature = "jobs")]
     pub(crate) fn submit(&self, topic: &Topic) -> Result<(), Denied> {
         let rules = self.access.rules();
-        let submits = rules.is_none_or(|rules| rules.rights.submit != Some(false));
+        let submits = rules.is_none_or(|rules| rules.permissions.submit != Some(false));
         let counter = &self.counters.denied_publish;
         self.check(submits, counter, Denied::Submit, topic.as_str())
     }
@@ -162,7 +162,7 @@ impl Grant {
     /// Records that the session has received a request with this reply topic.
     pub(crate) fn received(&self, reply_to: &Topic) {
         let rules = self.access.rules();
-        if rules.is_some_and(|rules| rules.rights.permissions.responses.is_some()) {
+        if rules.is_some_and(|rules| rules.permissions.responses.is_some()) {
             self.replies.received(reply_to, Instant::now());
         }
     }
@@ -171,7 +171,7 @@ impl Grant {
     /// or `max` if that is lower.
     pub(crate) fn subscriptions_max(&self, max: usize) -> usize {
         let rules = self.access.rules();
-        let limit = rules.and_then(|rules| rules.rights.permissions.subscriptions_max);
+        let limit = rules.and_then(|rules| rules.permissions.subscriptions_max);
         limit.map_or(max, |limit| limit.get().min(max))
     }
 
@@ -179,7 +179,7 @@ impl Grant {
     /// or `max` if that is lower.
     pub(crate) fn payload_bytes_max(&self, max: usize) -> usize {
         let rules = self.access.rules();
-        let limit = rules.and_then(|rules| rules.rights.permissions.payload_bytes_max);
+        let limit = rules.and_then(|rules| rules.permissions.payload_bytes_max);
         limit.map_or(max, |limit| limit.get().min(max))
     }
 

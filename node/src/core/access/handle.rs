@@ -13,8 +13,7 @@ use tracing::info;
 
 use super::compiled_permissions::{CompiledPermissions, Target};
 use super::inboxes;
-use super::permissions::{Denied, Permissions, Visibility};
-use super::rights::{Right, Rights};
+use super::permissions::{Denied, Permissions, Right, Visibility};
 use super::user::{MEMBERSHIP_BYTES_MAX, PENDING_MAX, User};
 use crate::core::message::sender::Sender;
 use crate::core::registry::OpenError;
@@ -92,17 +91,12 @@ impl Access {
     /// of its messages. A sender shows the name only if it has 1 to 128 bytes, without control
     /// characters and without white space around them.
     pub fn new(name: &str, permissions: Permissions) -> Self {
-        Self::with_rights(name, permissions.into())
+        Self::of(name, Some(permissions), None)
     }
 
-    /// Like [`new`](Self::new), with separate rights to work on jobs and to operate the node.
-    pub fn with_rights(name: &str, rights: Rights) -> Self {
-        Self::of(name, Some(rights), None)
-    }
-
-    /// Creates an access with these rights, within the restrictions of a [`User`].
-    pub fn of_user(user: &User, rights: Rights) -> Self {
-        Self::of(user.identity(), Some(rights), Some(user))
+    /// Creates an access with these permissions, within the restrictions of a [`User`].
+    pub fn of_user(user: &User, permissions: Permissions) -> Self {
+        Self::of(user.identity(), Some(permissions), Some(user))
     }
 
     /// Creates an identity that may do everything until its access is [withdrawn](Self::withdraw).
@@ -111,13 +105,14 @@ impl Access {
         Self::of(name, None, None)
     }
 
-    fn of(name: &str, rights: Option<Rights>, user: Option<&User>) -> Self {
+    fn of(name: &str, permissions: Option<Permissions>, user: Option<&User>) -> Self {
         let inbox_prefix = user.map_or_else(
             || inboxes::prefix_of(name),
             |user| user.inbox_prefix().into(),
         );
-        let compile = |rights| CompiledPermissions::of_identity(rights, &inbox_prefix, user);
-        let rules = rights.map(compile).map(ArcSwap::from_pointee);
+        let compile =
+            |permissions| CompiledPermissions::of_identity(permissions, &inbox_prefix, user);
+        let rules = permissions.map(compile).map(ArcSwap::from_pointee);
         Self(Some(Arc::new(AccessState {
             name: name.into(),
             role: Mutex::default(),
@@ -131,25 +126,15 @@ impl Access {
     /// Gives all sessions of the identity these permissions at once.
     ///
     /// When this returns, the subscriptions that are no longer allowed have ended, and
-    /// [`Session::disallowed`](crate::Session::disallowed) reports them. The call takes time for
+    /// [`Session::disallowed`](crate::Session::disallowed) reports them. Workers lose the jobs on which they may
+    /// no longer work. The call takes time for
     /// each subscription of each session. It does not change an access to
     /// [everything](Self::everything).
     pub fn change(&self, permissions: Permissions) {
-        if let Some(rights) = self.rules().map(|rules| rules.rights.clone()) {
-            self.change_rights(Rights {
-                permissions,
-                ..rights
-            });
-        }
-    }
-
-    /// Like [`change`](Self::change), but replaces all rights. Workers lose the jobs on which they may
-    /// no longer work.
-    pub fn change_rights(&self, rights: Rights) {
         let Some(identity) = &self.0 else { return };
         let Some(rules) = &identity.rules else { return };
         rules.store(Arc::new(CompiledPermissions::of_identity(
-            rights,
+            permissions,
             &identity.inbox_prefix,
             self.user(),
         )));
@@ -235,7 +220,7 @@ impl Access {
 
     /// Returns the name of a reply inbox below the [identity's prefix](Self::inbox_prefix). If a request names this as
     /// its reply topic, the answer reaches the identity's subscriptions to `inbox`, and otherwise only
-    /// [auditors](Rights::audit). Returns none for any other topic, and if the access has no prefix.
+    /// [auditors](Permissions::audit). Returns none for any other topic, and if the access has no prefix.
     pub fn private_inbox(&self, inbox: &Topic) -> Option<Topic> {
         inboxes::with_prefix(inbox.as_str(), self.inbox_prefix()?)
     }
@@ -273,7 +258,7 @@ impl Access {
 
     /// Returns how many sessions the identity may have on this node, if its role limits them.
     pub fn sessions_max(&self) -> Option<usize> {
-        Some(self.rules()?.rights.permissions.sessions_max?.get())
+        Some(self.rules()?.permissions.sessions_max?.get())
     }
 
     /// Reserves a slot for one more session. The caller has to [fill](SessionSlot::fill) it. The
@@ -398,9 +383,7 @@ impl Access {
     /// Returns how much of the cluster the identity may see.
     pub fn sight(&self) -> Visibility {
         let rules = self.rules();
-        rules.map_or(Visibility::Everything, |rules| {
-            rules.rights.permissions.sight
-        })
+        rules.map_or(Visibility::Everything, |rules| rules.permissions.sight)
     }
 
     /// Checks whether an identity in the scope `home` may publish in `scope`. An unrestricted one
@@ -417,9 +400,8 @@ impl Access {
 
     pub(crate) fn describes(&self, topic: &Topic, counters: &Counters) -> Result<(), Denied> {
         let rules = self.rules();
-        let describes = rules.is_none_or(|rules| {
-            !rules.rights.permissions.describes_nothing && rules.publishes(topic)
-        });
+        let describes = rules
+            .is_none_or(|rules| !rules.permissions.describes_nothing && rules.publishes(topic));
         self.check(describes, &counters.denied_view, Denied::Describe)
     }
 

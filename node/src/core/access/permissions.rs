@@ -11,9 +11,6 @@ use tidings_membership::{Pattern, TopicError};
 /// The rules work as in the NATS server, so that existing configurations keep their
 /// meaning. Without an allow list, everything is allowed. With one, only its entries
 /// are. A denial always wins.
-///
-/// A session may also take the jobs of the topics to which it may subscribe, unless its
-/// [`Rights`](crate::access::Rights) say otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Permissions {
     /// The topics on which the session may publish, however far the message goes. Requests to the
@@ -41,6 +38,72 @@ pub struct Permissions {
     /// The largest payload that the session may publish, in bytes. None, or more than the node's
     /// limit, means that limit.
     pub payload_bytes_max: Option<Count<0, { 64 << 20 }>>,
+    /// The topics whose jobs a session may take and answer. By default, these are the topics to which
+    /// it may subscribe outside a queue group.
+    pub work: Option<Rules<Pattern>>,
+    /// Whether the identity may drain the node. By default it may if it sees everything.
+    pub operate: Option<bool>,
+    /// Whether a session may submit jobs on the topics on which it may publish. By default it may,
+    /// unless it belongs to a [user](crate::access::User).
+    pub submit: Option<bool>,
+    /// Whether the identity may declare and clear the history of the topics on which it may publish. By default it
+    /// may if it may operate the node.
+    pub history: Option<bool>,
+    /// Whether a session may receive the answers to other identities, by subscribing to their reply inboxes or to
+    /// `_INBOX.>`. By default it may, unless it belongs to a user.
+    pub audit: Option<bool>,
+}
+
+impl Permissions {
+    /// Returns [`work`](Self::work), or its default.
+    pub fn work_rules(&self) -> Rules<Pattern> {
+        let outside_groups = |rules: &[SubscribeRule]| {
+            let rules = rules.iter().filter(|rule| rule.queue.is_none());
+            rules.map(|rule| rule.pattern.clone()).collect()
+        };
+        let subscribe = &self.subscribe;
+        self.work.clone().unwrap_or_else(|| Rules {
+            allow: subscribe.allow.as_deref().map(outside_groups),
+            deny: outside_groups(&subscribe.deny),
+        })
+    }
+
+    /// Returns [`operate`](Self::operate), or its default.
+    pub fn may_operate(&self) -> bool {
+        let sees_everything = self.sight == Visibility::Everything;
+        self.operate.unwrap_or(sees_everything)
+    }
+
+    /// Returns [`history`](Self::history), or its default.
+    pub fn may_change_history(&self) -> bool {
+        self.history.unwrap_or_else(|| self.may_operate())
+    }
+}
+
+/// A right that an [operation](crate::access::Operation) can need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Right {
+    /// Publishing on the operation's topic.
+    Publish,
+    /// Subscribing to the operation's topic.
+    Subscribe,
+    /// Working on the jobs of the operation's topic.
+    Work,
+    /// Having submitted the job, under the same identity.
+    Submitter,
+    /// Describing topics.
+    Describe,
+    /// Seeing the nodes, and the topics and members of a scope.
+    ViewScope,
+    /// Seeing all scopes, and the node's metrics.
+    ViewEverything,
+    /// Operating the node.
+    Operate,
+    /// Being a [user](crate::access::User) who may see the members of the operation's topic.
+    ViewMembers,
+    /// Declaring and clearing the history of topics.
+    History,
 }
 
 /// A list of what is allowed, and a list of what is denied.

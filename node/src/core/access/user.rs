@@ -9,8 +9,8 @@ use tidings_bounds::{Count, TokenBucket};
 use tidings_membership::{AgentName, Pattern};
 use tokio::time::Instant;
 
+use super::permissions::Permissions;
 use super::permissions::{Rules, Visibility};
-use super::rights::Rights;
 
 /// An end user of an application, whom neither the application nor its other users trust.
 ///
@@ -147,12 +147,11 @@ pub(crate) fn is_user(identity: &str) -> bool {
 }
 
 /// Removes the rights that no user has, and replaces the defaults that assume trust.
-pub(super) fn restrict(rights: &mut Rights) {
-    rights.submit.get_or_insert(false);
-    rights.operate = Some(false);
-    rights.history = Some(false);
-    rights.work.get_or_insert_with(|| Rules::only([]));
-    let permissions = &mut rights.permissions;
+pub(super) fn restrict(permissions: &mut Permissions) {
+    permissions.submit.get_or_insert(false);
+    permissions.operate = Some(false);
+    permissions.history = Some(false);
+    permissions.work.get_or_insert_with(|| Rules::only([]));
     permissions.sight = Visibility::Nothing;
     permissions.describes_nothing = true;
     permissions

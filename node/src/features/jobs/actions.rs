@@ -21,7 +21,8 @@ pub struct BulkChange {
     pub action: JobAction,
     /// The topics whose jobs are changed.
     pub pattern: Pattern,
-    /// Only jobs in this state. See [`Jobs::change_all`](crate::jobs::Jobs::change_all) for the default.
+    /// Only jobs in this state. By default, the change cancels waiting and running jobs, retries failed and
+    /// expired ones, and deletes those that have ended.
     pub state: Option<JobState>,
     /// Whether to only count the jobs. Default false.
     pub is_dry_run: bool,
@@ -64,7 +65,7 @@ impl Router {
     }
 
     /// Works page by page, so its memory does not depend on the number of jobs.
-    pub(crate) async fn change_all(
+    pub(crate) async fn change_many(
         &self,
         sight: &impl Sight,
         bulk: BulkChange,
@@ -78,8 +79,9 @@ impl Router {
                 state: Some(*state),
                 after,
                 limit: PAGE_MAX,
+                ..JobFilter::default()
             };
-            let mut page = self.list(sight, filter.into()).await?;
+            let mut page = self.list(sight, filter).await?;
             page.jobs
                 .retain(|job| !(bulk.keeps_schedules && job.id.is_schedule()));
             // Deleting a schedule changes its run, which would then count as skipped.

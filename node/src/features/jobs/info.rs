@@ -106,7 +106,7 @@ impl JobAction {
     }
 }
 
-/// The result of [`Jobs::change_all`](crate::jobs::Jobs::change_all).
+/// The result of [`Jobs::change_many`](crate::jobs::Jobs::change_many).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobChanges {
@@ -188,7 +188,7 @@ pub struct JobInfo {
     pub history: Option<ScheduleHistory>,
     /// The schedule that has created it.
     pub run_of: Option<JobId>,
-    /// Its [serial key](crate::jobs::SubmitOptions::serial).
+    /// Its [serial key](crate::jobs::JobOptions::serial).
     pub serial: Option<String>,
     /// If it waits for its turn, the job with the same serial key that is running or goes next.
     pub waits_for: Option<JobId>,
@@ -202,7 +202,7 @@ pub struct JobInfo {
     pub traceback: Option<String>,
     /// Its headers and payload. Lists leave them out, and a job that is done no longer has them.
     pub message: Option<Message>,
-    /// The beginning of its payload, if it is done. In a list, each job has it if that was [asked for](JobSearch::with_payloads).
+    /// The beginning of its payload, if it is done. In a list, each job has it if that was [asked for](JobFilter::with_payloads).
     pub payload_start: Option<PayloadStart>,
     /// Its result, if it is done. Lists leave it out.
     pub result: Option<Bytes>,
@@ -263,6 +263,7 @@ pub enum NextStream {
 
 /// Selects the jobs of a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct JobFilter {
     /// Only jobs on topics that match this. Default all.
     pub pattern: Option<Pattern>,
@@ -272,6 +273,12 @@ pub struct JobFilter {
     pub after: Option<String>,
     /// The most jobs on the page. Default 100; more than 1,000 count as 1,000.
     pub limit: usize,
+    /// Only jobs with this serial key. Default all.
+    pub serial: Option<String>,
+    /// Only the jobs that this job has submitted. Default all.
+    pub parent: Option<JobId>,
+    /// Whether each job comes with the [beginning of its payload](JobInfo::payload_start). Default false.
+    pub with_payloads: bool,
 }
 
 impl Default for JobFilter {
@@ -281,29 +288,9 @@ impl Default for JobFilter {
             state: None,
             after: None,
             limit: 100,
-        }
-    }
-}
-
-/// All options of [`Jobs::search`](crate::jobs::Jobs::search).
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct JobSearch {
-    /// The topics, the state and the page.
-    pub filter: JobFilter,
-    /// Only jobs with this serial key. Default all.
-    pub serial: Option<String>,
-    /// Only the jobs that this job has submitted. Default all.
-    pub parent: Option<JobId>,
-    /// Whether each job comes with the [beginning of its payload](JobInfo::payload_start). Default false.
-    pub with_payloads: bool,
-}
-
-impl From<JobFilter> for JobSearch {
-    fn from(filter: JobFilter) -> Self {
-        Self {
-            filter,
-            ..Self::default()
+            serial: None,
+            parent: None,
+            with_payloads: false,
         }
     }
 }

@@ -7,7 +7,7 @@ use tidings_identity::NodeId;
 
 use super::error::JobError;
 use super::id::JobId;
-use super::info::{JobInfo, JobPage, JobSearch};
+use super::info::{JobFilter, JobInfo, JobPage};
 use super::protocol::{Answer, Found, Listing, PAGE_MAX, Query, Selection};
 use super::queries::{Sight, visible};
 use super::router::Router;
@@ -27,14 +27,8 @@ impl Router {
     pub(crate) async fn list(
         &self,
         sight: &impl Sight,
-        search: JobSearch,
+        filter: JobFilter,
     ) -> Result<JobPage, JobError> {
-        let JobSearch {
-            filter,
-            serial,
-            parent,
-            with_payloads,
-        } = search;
         let after = filter.after.as_deref().map_or(Some(Vec::new()), from_hex);
         let limit = filter.limit.clamp(1, PAGE_MAX);
         let mut listing = Listing {
@@ -46,9 +40,9 @@ impl Router {
             ))?,
             limit,
             selection: Selection {
-                serial,
-                parent,
-                with_payloads,
+                serial: filter.serial,
+                parent: filter.parent,
+                with_payloads: filter.with_payloads,
             },
         };
         let mut page = JobPage {

@@ -7,10 +7,10 @@ use super::config::DAY_MS;
 use super::id::JobId;
 use super::schedule::Schedule;
 
-/// The header in which a worker finds the [parent](SubmitOptions::parent) of its job.
+/// The header in which a worker finds the [parent](JobOptions::parent) of its job.
 pub(crate) const PARENT_HEADER: &str = "Tidings-Parent";
 
-/// How a job is stored and retried.
+/// When a job runs, and how it is stored and retried. The runs of a schedule get its options.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct JobOptions {
@@ -33,6 +33,26 @@ pub struct JobOptions {
     /// How long a worker may have the job without [reporting progress](crate::jobs::Job::progress).
     /// After that, the attempt has failed. Default none: the job stays while its worker lives.
     pub deadline: Option<Time<1, { 30 * DAY_MS }>>,
+    /// When a worker may get the job, or when a schedule begins. The job's
+    /// [`ttl`](JobOptions::ttl) begins then. Default now, or the schedule's next time.
+    pub due: Option<Due>,
+    /// The words from which the caller has computed [`Due::At`] for a schedule, such as `9:00`. Declaring the
+    /// schedule again with the same words does not move it, although they mean another day by then.
+    /// Default none.
+    pub due_text: Option<String>,
+    /// Makes the job recur. Default none. It is not serialised.
+    #[serde(skip)]
+    pub schedule: Option<Schedule>,
+    /// Whether the caller has just made up the [key](JobOptions::key), so that the node need not look
+    /// for it on other nodes. Never set this when you repeat a submission. Default false.
+    pub is_key_new: bool,
+    /// Jobs with the same topic and serial key run one at a time, and a job that was confirmed before
+    /// another was submitted runs first. A job keeps its place through its delay and its retries. The key
+    /// has 1 to 1,024 bytes. Default none.
+    pub serial: Option<String>,
+    /// The job whose worker submits this one. It lets people [find](crate::jobs::JobFilter::parent) a job's
+    /// children, and the worker gets it in the header `Tidings-Parent`. A schedule ignores it. Default none.
+    pub parent: Option<JobId>,
 }
 
 impl Default for JobOptions {
@@ -44,35 +64,14 @@ impl Default for JobOptions {
             backoff: Time::of_ms::<1_000>(),
             ttl: Time::of_ms::<NO_TTL_MS>(),
             deadline: None,
+            due: None,
+            due_text: None,
+            schedule: None,
+            is_key_new: false,
+            serial: None,
+            parent: None,
         }
     }
-}
-
-/// All options of [`Session::submit_with`](crate::Session::submit_with).
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct SubmitOptions {
-    /// How the job, or each run of a schedule, is stored and retried.
-    pub job: JobOptions,
-    /// When a worker may get the job, or when a schedule begins. The job's
-    /// [`ttl`](JobOptions::ttl) begins then. Default now, or the schedule's next time.
-    pub due: Option<Due>,
-    /// The words from which the caller has computed [`Due::At`] for a schedule, such as `9:00`. Declaring the
-    /// schedule again with the same words does not move it, although they mean another day by then.
-    /// Default none.
-    pub due_text: Option<String>,
-    /// Makes the job recur. Default none.
-    pub schedule: Option<Schedule>,
-    /// Whether the caller has just made up the [key](JobOptions::key), so that the node need not look
-    /// for it on other nodes. Never set this when you repeat a submission. Default false.
-    pub is_key_new: bool,
-    /// Jobs with the same topic and serial key run one at a time, and a job that was confirmed before
-    /// another was submitted runs first. A job keeps its place through its delay and its retries. The key
-    /// has 1 to 1,024 bytes. Default none.
-    pub serial: Option<String>,
-    /// The job whose worker submits this one. It lets people [find](crate::jobs::JobSearch::parent) a job's
-    /// children, and the worker gets it in the header `Tidings-Parent`. A schedule ignores it. Default none.
-    pub parent: Option<JobId>,
 }
 
 /// The time from which a job may run, at most ten years ahead.
@@ -84,14 +83,5 @@ pub enum Due {
     At(Duration),
 }
 
-impl From<JobOptions> for SubmitOptions {
-    fn from(job: JobOptions) -> Self {
-        Self {
-            job,
-            ..Self::default()
-        }
-    }
-}
-
-/// A thousand years. Nodes of release 0.6 need a TTL in each record, and can still show this one as a date.
+/// A thousand years. Each stored record has a TTL, and this one can still be shown as a date.
 pub(super) const NO_TTL_MS: u64 = 365_000 * DAY_MS;

@@ -11,7 +11,7 @@ use super::config::DELAY_MAX;
 use super::error::JobError;
 use super::id::JobId;
 use super::info::JobReceipt;
-use super::options::{Due, SubmitOptions};
+use super::options::{Due, JobOptions};
 use super::protocol::{Answer, NewJob, Query};
 use super::queries::Sight;
 use super::record::{Spec, Task};
@@ -36,10 +36,10 @@ impl Router {
         &self,
         account: &Arc<Account>,
         message: &Message,
-        options: &SubmitOptions,
+        options: &JobOptions,
         now: Duration,
     ) -> Result<Charge, JobError> {
-        let key_bytes = options.job.key.as_ref().map(String::len);
+        let key_bytes = options.key.as_ref().map(String::len);
         if key_bytes.is_some_and(|bytes| !(1..=KEY_BYTES_MAX).contains(&bytes)) {
             return Err(JobError::Invalid("the key of a job has 1 to 1,024 bytes"));
         }
@@ -82,7 +82,7 @@ impl Router {
         &self,
         (session, scope, sender): (u64, &Scope, &Sender),
         mut message: Message,
-        options: &SubmitOptions,
+        options: &JobOptions,
         room: Charge,
     ) -> Submitted {
         let topic = &message.topic;
@@ -97,13 +97,12 @@ impl Router {
                 Some(JobId::of_schedule(scope, topic, identity, schedule.name()))
             }
             None => options
-                .job
                 .key
                 .as_ref()
                 .map(|key| JobId::of_key(scope, topic, identity, key)),
         };
         let job = NewJob {
-            spec: Spec::new(scope, topic, sender, &options.job)
+            spec: Spec::new(scope, topic, sender, options)
                 .with_serial(options.serial.clone())
                 .into(),
             task: Task {
@@ -165,7 +164,7 @@ impl Router {
 }
 
 /// Returns the start of a schedule as a text that fits into a header.
-fn start_text(options: &SubmitOptions) -> Option<String> {
+fn start_text(options: &JobOptions) -> Option<String> {
     let Due::At(time) = options.due? else {
         return None;
     };

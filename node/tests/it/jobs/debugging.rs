@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tidings::access::{Access, Rights, User};
-use tidings::jobs::{JobId, JobOptions, JobSearch, SubmitOptions};
+use tidings::access::{Access, Permissions, User};
+use tidings::jobs::{JobFilter, JobId, JobOptions};
 use tidings::{Config, Message, Node, Session};
 
 use super::rules::open;
@@ -12,30 +12,29 @@ use super::{ended, get, in_time, session, submit, take, try_submit, work};
 use crate::support::{authority, until};
 
 async fn submit_with(session: &Session, serial: Option<&str>, parent: Option<JobId>) -> JobId {
-    let mut options = SubmitOptions::default();
-    options.serial = serial.map(Into::into);
-    options.parent = parent;
+    let options = JobOptions {
+        serial: serial.map(Into::into),
+        parent,
+        ..JobOptions::default()
+    };
     let message = Message::new("part".parse().unwrap(), "piece");
-    in_time(session.submit_with(message, &options))
-        .await
-        .unwrap()
-        .id
+    in_time(session.submit(message, &options)).await.unwrap().id
 }
 
 /// Reads a list in pages of one job.
 async fn search(session: &Session, serial: Option<&str>, parent: Option<JobId>) -> Vec<JobId> {
-    let mut search = JobSearch::default();
-    search.serial = serial.map(Into::into);
-    search.parent = parent;
-    search.filter.limit = 1;
+    let mut filter = JobFilter {
+        serial: serial.map(Into::into),
+        parent,
+        limit: 1,
+        ..JobFilter::default()
+    };
     let mut ids = Vec::new();
     loop {
-        let page = in_time(session.jobs().search(search.clone()))
-            .await
-            .unwrap();
+        let page = in_time(session.jobs().list(filter.clone())).await.unwrap();
         ids.extend(page.jobs.iter().map(|job| job.id));
-        search.filter.after = page.next;
-        if search.filter.after.is_none() {
+        filter.after = page.next;
+        if filter.after.is_none() {
             return ids;
         }
     }
@@ -99,8 +98,10 @@ async fn list_selects_by_serial_key_and_parent_in_any_state() {
 #[tokio::test]
 async fn user_sees_its_error_and_its_serial_key_but_no_traceback() {
     let node = Node::start(Config::default(), None).await.unwrap();
-    let mut rights = Rights::default();
-    rights.submit = Some(true);
+    let rights = Permissions {
+        submit: Some(true),
+        ..Permissions::default()
+    };
     let user = open(&node, Access::of_user(&User::new("ann").unwrap(), rights));
     let backend = session(&node);
     let id = try_submit(&user, "work", "", &JobOptions::default())

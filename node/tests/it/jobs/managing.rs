@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tidings::access::{Access, Permissions};
 use tidings::jobs::{
-    Due, JobAction, JobError, JobOptions, JobState, Schedule, StopReason, SubmitOptions,
+    BulkChange, Due, JobAction, JobError, JobOptions, JobState, Schedule, StopReason,
 };
 use tidings::{Config, Message, Node};
 
@@ -39,14 +39,11 @@ async fn bulk_changes_reach_every_page_of_a_pattern_and_a_dry_run_changes_nothin
         (JobAction::Retry, Some(JobState::Cancelled), 1_100),
         (JobAction::Delete, Some(JobState::Waiting), 1_100),
     ] {
-        let counted = jobs
-            .count_all(action, "work".parse().unwrap(), state)
-            .await
-            .unwrap();
-        let changed = jobs
-            .change_all(action, "work".parse().unwrap(), state)
-            .await
-            .unwrap();
+        let bulk = BulkChange::new(action, "work".parse().unwrap(), state);
+        let mut dry_run = bulk.clone();
+        dry_run.is_dry_run = true;
+        let counted = jobs.change_many(dry_run).await.unwrap();
+        let changed = jobs.change_many(bulk).await.unwrap();
         assert_eq!(
             (counted.count, changed.count, changed.skipped),
             (count, count, 0),
@@ -75,11 +72,11 @@ async fn reader_deletes_nothing_and_counts_only_the_jobs_that_it_sees() {
     let jobs = reader.jobs();
     assert_eq!(jobs.delete(id).await.unwrap_err().code(), "denied");
     let changes = jobs
-        .change_all(
+        .change_many(BulkChange::new(
             JobAction::Delete,
             ">".parse().unwrap(),
             Some(JobState::Waiting),
-        )
+        ))
         .await
         .unwrap();
     assert_eq!((changes.count, changes.skipped), (0, 1));
@@ -91,16 +88,18 @@ async fn due_time_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let node = join(&authority, dir.path(), "n1", None, "1m").await;
     let before = session(&node);
-    let mut options = SubmitOptions::default();
-    options.due = Some(Due::After(HOUR));
-    let late = before.submit_with(message(""), &options).await.unwrap().id;
+    let mut options = JobOptions {
+        due: Some(Due::After(HOUR)),
+        ..JobOptions::default()
+    };
+    let late = before.submit(message(""), &options).await.unwrap().id;
     let due = get(&before, late).await.due.unwrap();
     options.due = Some(Due::After(Duration::from_secs(1)));
-    let soon = before.submit_with(message(""), &options).await.unwrap().id;
+    let soon = before.submit(message(""), &options).await.unwrap().id;
     options.due = Some(Due::At(Duration::MAX));
     assert_eq!(
         before
-            .submit_with(message(""), &options)
+            .submit(message(""), &options)
             .await
             .unwrap_err()
             .code(),
@@ -122,10 +121,12 @@ async fn schedule_replaced_from_another_node_keeps_its_verified_sender_after_tha
     let server = join("server", None).await;
     let laptop = join("laptop", Some(&server)).await;
     let schedule = async |node, payload, interval| {
-        let mut options = SubmitOptions::default();
-        options.schedule = Some(Schedule::every("report", interval).unwrap());
+        let options = JobOptions {
+            schedule: Some(Schedule::every("report", interval).unwrap()),
+            ..JobOptions::default()
+        };
         let planner = open(node, Access::everything("planner"));
-        in_time(planner.submit_with(message(payload), &options))
+        in_time(planner.submit(message(payload), &options))
             .await
             .unwrap()
     };

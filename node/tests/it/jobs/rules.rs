@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use tidings::access::{Access, Denied, Permissions, Rights, Rules};
+use tidings::access::{Access, Denied, Permissions, Rules};
 use tidings::errors::BroadcastError;
 use tidings::jobs::{JobError, JobFilter, JobOptions};
 use tidings::monitoring::Step;
@@ -73,10 +73,10 @@ async fn worker_that_loses_its_right_cannot_answer_the_job_that_it_has() {
     let mut worker = work(&reader, "mail.*", 2);
     let mail = take(&mut worker).await;
 
-    let mut rights = Rights::default();
-    rights.work = Some(rules(&["mail.*"], &["mail.boss"]));
-    access.change_rights(rights);
-    access.change(Permissions::default());
+    access.change(Permissions {
+        work: Some(rules(&["mail.*"], &["mail.boss"])),
+        ..Permissions::default()
+    });
     assert_eq!(mail.done("approved").unwrap_err().code(), "stopped");
     let refused = reader.work(&"mail.boss".parse().unwrap(), 1);
     assert_eq!(refused.unwrap_err(), Denied::Work.into());

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings::config::{Count, SystemNet, Time};
-use tidings::jobs::{Disk, DiskFile, JobAction, JobError, JobFilter, JobOptions, JobState};
+use tidings::jobs::{
+    BulkChange, Disk, DiskFile, JobAction, JobError, JobFilter, JobOptions, JobState,
+};
 use tidings::{Config, Node};
 use tidings_transport::Task;
 
@@ -47,7 +49,9 @@ async fn jobs_can_be_cancelled_and_deleted_on_a_full_disk() {
     assert_eq!(jobs.list(all).await.unwrap().jobs.len() as u64, count);
     assert!(node.job_stats().is_store_failing);
     for action in [JobAction::Cancel, JobAction::Delete] {
-        let changes = jobs.change_all(action, "a".parse().unwrap(), None).await;
+        let changes = jobs
+            .change_many(BulkChange::new(action, "a".parse().unwrap(), None))
+            .await;
         assert_eq!(changes.unwrap().count, count);
     }
     until("the disk has space", || !node.job_stats().is_store_failing).await;
@@ -88,7 +92,11 @@ async fn last_of_the_reserve_is_kept_for_deleting_jobs() {
     assert!(worker.try_next().is_none());
     let jobs = session.jobs();
     let waiting = Some(JobState::Waiting);
-    let deleted = jobs.change_all(JobAction::Delete, "a".parse().unwrap(), waiting);
+    let deleted = jobs.change_many(BulkChange::new(
+        JobAction::Delete,
+        "a".parse().unwrap(),
+        waiting,
+    ));
     deleted.await.unwrap();
     take(&mut worker).await;
 }

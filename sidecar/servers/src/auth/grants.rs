@@ -1,7 +1,7 @@
 //! Converts a role to rights, and defines the meaning of the keys that it omits.
 
 use tidings::Pattern;
-use tidings::access::{Permissions, Rights, Rules, Visibility};
+use tidings::access::{Permissions, Rules, Visibility};
 
 use super::config::RoleConfig;
 
@@ -15,9 +15,9 @@ pub(super) enum Holder {
 
 impl RoleConfig {
     /// Converts the role to the rights of a configured identity.
-    pub fn rights(&self) -> Rights {
+    pub fn permissions(&self) -> Permissions {
         let role = self.spelled_out(Holder::Identity);
-        let mut rights = Rights::from(Permissions {
+        Permissions {
             publish: role.publish.unwrap_or_else(nothing),
             subscribe: role.subscribe.unwrap_or_else(nothing),
             responses: role.allow_responses,
@@ -26,12 +26,12 @@ impl RoleConfig {
             sessions_max: role.sessions_max,
             subscriptions_max: role.subscriptions_max,
             payload_bytes_max: role.payload_bytes_max,
-        });
-        rights.work = Some(role.work.unwrap_or_else(nothing));
-        rights.operate = Some(role.operate == Some(true));
-        rights.history = Some(role.history == Some(true));
-        rights.audit = Some(role.audit == Some(true));
-        rights
+            work: Some(role.work.unwrap_or_else(nothing)),
+            operate: Some(role.operate == Some(true)),
+            submit: None,
+            history: Some(role.history == Some(true)),
+            audit: Some(role.audit == Some(true)),
+        }
     }
 
     /// Returns the role with `publish`, `subscribe`, `work` and `view` set to what they mean for this kind of client.
@@ -122,7 +122,10 @@ mod tests {
             let key = grant.split(' ').next().unwrap();
             let others = denials.iter().filter(|line| !line.starts_with(key));
             let explicit: Vec<_> = others.chain([&grant]).copied().collect();
-            assert_eq!(role(grant).rights(), role(&explicit.join("\n")).rights());
+            assert_eq!(
+                role(grant).permissions(),
+                role(&explicit.join("\n")).permissions()
+            );
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use ring::hmac;
 use tidings::Scope;
-use tidings::access::{Access, Rights};
+use tidings::access::{Access, Permissions};
 
 use super::admit::Admit;
 use super::config::{IdentitiesConfig, IdentityConfig, RoleConfig};
@@ -41,7 +41,7 @@ pub(super) struct Identity {
     pub(super) scope: Option<Scope>,
     pub(super) access: Access,
     role: String,
-    rights: Rights,
+    rights: Permissions,
     method: AuthMethod,
     /// An HMAC of the last correct password or slow token, with a key of this
     /// process. It makes the next check quick and does not reveal the password.
@@ -221,7 +221,7 @@ impl IdentityIndex {
                         new.access.set_role(&new.role);
                     }
                     if new.rights != old.rights {
-                        new.access.change_rights(new.rights.clone());
+                        new.access.change(new.rights.clone());
                     }
                 }
                 _ => old.access.withdraw(),
@@ -293,7 +293,7 @@ impl Identity {
             return Err(IdentityProblem::Name);
         }
         let method = AuthMethod::new(config)?;
-        let rights = role.rights();
+        let rights = role.permissions();
         let known = before.by_name.get(name);
         let home = before.home.as_ref();
         let scope = role.scope.as_ref().or(home);
@@ -302,7 +302,7 @@ impl Identity {
         let (access, verified_password_mac) = match known {
             Some(old) => (old.access.clone(), Arc::clone(&old.verified_password_mac)),
             None => {
-                let access = Access::with_rights(name, rights.clone());
+                let access = Access::new(name, rights.clone());
                 access.set_role(&config.role);
                 (access, Arc::default())
             }

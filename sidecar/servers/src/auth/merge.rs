@@ -169,7 +169,7 @@ mod tests {
     /// Returns for each topic whether the role may publish, and whether it may subscribe.
     fn allowed(node: &Node, role: &RoleConfig) -> Vec<bool> {
         let options = SessionOptions {
-            access: Access::with_rights("x", role.rights()),
+            access: Access::new("x", role.permissions()),
             ..SessionOptions::default()
         };
         let (session, _inbox) = node.session(options).unwrap();
@@ -208,8 +208,8 @@ mod tests {
                 let role: RoleConfig = toml::from_str(of_policy).unwrap();
                 let mut role = role.spelled_out(Holder::Identity);
                 narrow(&mut role, &toml::from_str(local).unwrap(), Holder::Identity);
-                assert_eq!(role.rights().work, Some(Rules::only([])));
-                assert!(!role.rights().may_operate());
+                assert_eq!(role.permissions().work, Some(Rules::only([])));
+                assert!(!role.permissions().may_operate());
             }
         }
     }

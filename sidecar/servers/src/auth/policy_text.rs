@@ -78,12 +78,12 @@ mod tests {
             r#"{"roles": {"monitor": {"subscribe": ["a", "b group"], "view": "everything"}}}"#;
         let before = Policy::from_signed(text).unwrap();
         let monitor = &before.access.roles["monitor"];
-        let rights = monitor.rights();
+        let rights = monitor.permissions();
         assert!(
             before.has_former_defaults() && rights.may_operate() && rights.may_change_history()
         );
         assert_eq!(rights.work, Some(Rules::only(["a".parse().unwrap()])));
-        assert_eq!(rights.permissions.publish, Rules::default());
+        assert_eq!(rights.publish, Rules::default());
         assert_eq!(
             monitor.spelled_out(Holder::User).work,
             Some(Rules::only([]))

@@ -40,7 +40,7 @@ impl Submitter {
         };
         policy.access.roles.get(role).is_none_or(|role| {
             role.scope.clone().unwrap_or_default() == self.scope
-                && Access::with_rights("", role.rights()).may_publish(&self.topic)
+                && Access::new("", role.permissions()).may_publish(&self.topic)
         })
     }
 

@@ -3,13 +3,12 @@
 use tidings::Pattern;
 use tidings::access::Rules;
 
-use super::config::{IdentitiesConfig, Policy, RoleConfig};
+use super::config::{IdentitiesConfig, RoleConfig};
 use super::grants::Holder;
 use super::tokens::keys::TokenKeys;
 
 impl IdentitiesConfig {
-    /// Describes each way in which a role can do more than it seems, with the line that prevents it.
-    pub fn warnings(&self) -> Vec<String> {
+    fn warnings_about_answers(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (name, _) in self.roles.iter().filter(|(_, role)| can_ask_itself(role)) {
             warnings.push(format!(
@@ -20,18 +19,18 @@ impl IdentitiesConfig {
         warnings
     }
 
-    /// Like [`warnings`](Self::warnings), for a file that also has these keys. Roles that only
-    /// users have are safe from those mistakes, but should list their topics.
-    pub fn warnings_with_keys(&self, keys: &TokenKeys) -> Vec<String> {
+    /// Describes each way in which a role can do more than it seems, with the line that prevents it. `keys` are
+    /// those of the same file.
+    pub fn warnings(&self, keys: &TokenKeys) -> Vec<String> {
         let is_for_users = |name: &String| keys.0.iter().any(|key| key.roles.contains(name));
         let has_identity = |name: &String| self.identities.iter().any(|one| one.role == *name);
         let mut configured = self.clone();
         configured
             .roles
             .retain(|name, _| has_identity(name) || !is_for_users(name));
-        let mut warnings = configured.warnings();
+        let mut warnings = configured.warnings_about_answers();
         for (name, role) in self.roles.iter().filter(|(name, _)| is_for_users(name)) {
-            let permissions = role.spelled_out(Holder::User).rights().permissions;
+            let permissions = role.spelled_out(Holder::User).permissions();
             if permissions.publish.allow.is_none() || permissions.subscribe.allow.is_none() {
                 warnings.push(format!(
                     "role {name:?} lets users with tokens use all topics; list their topics in both \
@@ -57,13 +56,6 @@ impl IdentitiesConfig {
     }
 }
 
-impl Policy {
-    /// Returns the [warnings](IdentitiesConfig::warnings) about its roles.
-    pub fn warnings(&self) -> Vec<String> {
-        self.access.warnings()
-    }
-}
-
 fn patterns(role: &RoleConfig) -> impl Iterator<Item = &Pattern> {
     fn entries<R>(rules: &Rules<R>) -> impl Iterator<Item = &R> {
         rules.allow.iter().flatten().chain(&rules.deny)
@@ -80,7 +72,7 @@ fn has_wrong_placeholder(pattern: &&Pattern) -> bool {
 
 /// The NATS server has the same gap, and its configurations rely on replies to any subject.
 fn can_ask_itself(role: &RoleConfig) -> bool {
-    let permissions = role.rights().permissions;
+    let permissions = role.permissions();
     let receives = |pattern: &Pattern| {
         let allowed = permissions.subscribe.allow.as_ref();
         !pattern.as_str().starts_with("$TIDINGS.")
@@ -108,7 +100,7 @@ mod tests {
             ),
         ] {
             let config: IdentitiesConfig = toml::from_str(&format!("[roles.r]\n{role}")).unwrap();
-            let warnings = config.warnings();
+            let warnings = config.warnings_about_answers();
             let advised = warnings.iter().filter_map(|text| text.split('`').nth(1));
             assert_eq!(advised.collect::<Vec<_>>(), lines, "{role}");
         }

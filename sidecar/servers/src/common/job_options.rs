@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use tidings::Headers;
 use tidings::config::{Count, Time};
-use tidings::jobs::{Job, JobOptions, SubmitOptions};
+use tidings::jobs::{Job, JobOptions};
 
 /// A TTL or a deadline that a client names.
 pub(crate) type Lifetime = Time<1, { 30 * 86_400_000 }>;
@@ -52,22 +52,22 @@ pub(crate) fn without(headers: &Headers, names: &[&str]) -> Headers {
 }
 
 /// Reads the options of a job. Returns a readable error if they are invalid.
-pub(crate) fn read(headers: &Headers) -> Result<SubmitOptions, String> {
+pub(crate) fn read(headers: &Headers) -> Result<JobOptions, String> {
     let default = JobOptions::default();
-    let mut options = SubmitOptions::from(JobOptions {
+    Ok(JobOptions {
         key: parse(headers, KEY)?,
         copies: count(headers, COPIES)?.unwrap_or(default.copies),
         attempts: count(headers, ATTEMPTS)?.unwrap_or(default.attempts),
         backoff: parse(headers, BACKOFF)?.unwrap_or(default.backoff),
         ttl: parse(headers, TTL)?.map_or(default.ttl, widen),
         deadline: parse(headers, DEADLINE)?,
-    });
-    options.is_key_new = parse(headers, KEY_IS_NEW)?.unwrap_or_default();
-    options.serial = parse(headers, SERIAL)?;
-    // Ignore an invalid value, because an application may already use a header of this name for
-    // something else.
-    options.parent = parse(headers, PARENT).unwrap_or_default();
-    Ok(options)
+        is_key_new: parse(headers, KEY_IS_NEW)?.unwrap_or_default(),
+        serial: parse(headers, SERIAL)?,
+        // Ignore an invalid value, because an application may already use a header of this name for
+        // something else.
+        parent: parse(headers, PARENT).unwrap_or_default(),
+        ..default
+    })
 }
 
 /// Converts a client's TTL to the library's, which can also be endless.

@@ -1,6 +1,6 @@
 //! The answer to a submission.
 
-use tidings::jobs::{JobError, SubmitOptions};
+use tidings::jobs::{JobError, JobOptions};
 use tidings::{Message, Session};
 
 use crate::api::{JobConfirmation, JobRunsAnswer};
@@ -10,9 +10,9 @@ use crate::api::{JobConfirmation, JobRunsAnswer};
 pub(crate) fn submit(
     session: &Session,
     message: Message,
-    options: &SubmitOptions,
+    options: &JobOptions,
 ) -> impl Future<Output = Result<JobConfirmation, JobError>> + Send + use<> {
-    let stored = session.submit_with(message, options);
+    let stored = session.submit(message, options);
     let jobs = options.schedule.as_ref().map(|_| session.jobs());
     async move {
         let receipt = stored.await?;

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Headers;
-use tidings::jobs::{Due, RetryDelay, Schedule, SubmitOptions};
+use tidings::jobs::{Due, JobOptions, RetryDelay, Schedule};
 
 use super::job_options::{parse, without};
 use crate::due_time::{self, Delay, Interval};
@@ -93,7 +93,7 @@ impl JobTimes {
     }
 
     /// Sets the due time and the schedule. `now` is the time since the Unix epoch.
-    pub(crate) fn apply(&self, options: &mut SubmitOptions, now: Duration) -> anyhow::Result<()> {
+    pub(crate) fn apply(&self, options: &mut JobOptions, now: Duration) -> anyhow::Result<()> {
         ensure!(
             self.is_timed(),
             "the job has no time: give `after`, `at`, `every` or `cron`"

@@ -180,7 +180,7 @@ const SENT_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
-    use tidings::access::{Access, Rights, User};
+    use tidings::access::{Access, Permissions, User};
     use tidings::{Config, SessionOptions};
 
     use super::*;
@@ -189,7 +189,7 @@ mod tests {
     async fn idle_feeds_of_users_have_their_own_bounds() {
         let node = Node::start(Config::default(), None).await.unwrap();
         let feeds = Feeds::start(&node);
-        let user = |name: &str| Access::of_user(&User::new(name).unwrap(), Rights::default());
+        let user = |name: &str| Access::of_user(&User::new(name).unwrap(), Permissions::default());
         let add = async |access| {
             sleep(Duration::from_millis(1)).await;
             let options = SessionOptions {

@@ -162,8 +162,8 @@ impl AttachedAgent {
             let filter = JobFilter {
                 pattern: Some(pattern.clone()),
                 state: Some(JobState::Waiting),
-                after: None,
                 limit: JOBS_SEEN_MAX,
+                ..JobFilter::default()
             };
             let page = self.inbox.session.jobs().list(filter).await;
             let mut jobs = page.map(|page| page.jobs).unwrap_or_default();

@@ -8,8 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::config::{Count, Time};
 use tidings::jobs::{
-    BulkChange, JobAction, JobChanges, JobFilter, JobId, JobInfo, JobPage, JobSearch, JobState,
-    JobStream, JobTopics, NextStream,
+    BulkChange, JobAction, JobChanges, JobFilter, JobId, JobInfo, JobPage, JobState, JobStream,
+    JobTopics, NextStream,
 };
 use tidings::{Pattern, Scope};
 use tokio::time::timeout;
@@ -137,16 +137,16 @@ impl Request for ListJobs {
     type Answer = JobDetailsPage;
 
     async fn run(self, context: &Context) -> Result<Self::Output, OperationError> {
-        let mut search = JobSearch::from(JobFilter {
+        let filter = JobFilter {
             pattern: self.topic,
             state: self.state,
             after: self.after,
             limit: self.limit.map_or(JobFilter::default().limit, Count::get),
-        });
-        search.serial = self.serial.filter(|key| !key.is_empty());
-        search.parent = self.parent;
-        search.with_payloads = self.payloads.unwrap_or_default();
-        Ok(context.jobs(self.scope)?.search(search).await?)
+            serial: self.serial.filter(|key| !key.is_empty()),
+            parent: self.parent,
+            with_payloads: self.payloads.unwrap_or_default(),
+        };
+        Ok(context.jobs(self.scope)?.list(filter).await?)
     }
 }
 

@@ -103,10 +103,10 @@ async fn reload_identities(sidecar: &Sidecar, args: &SettingsArgs) -> anyhow::Re
     let reloading = spawn_blocking(move || {
         let settings = args.load()?;
         let access = &settings.config.access;
-        let keys = settings.token_keys.parse(access)?;
+        let keys = settings.config.keys.parse(access)?;
         // This comes first, so that a node that loses its identities admits nobody by an outdated list.
         identities.admit_also(&settings.config.admit);
-        identities.replace_with_keys(access, keys)?;
+        identities.replace(access, keys)?;
         Ok(settings)
     });
     reloading.await.context("the node is stopping")?
@@ -115,7 +115,6 @@ async fn reload_identities(sidecar: &Sidecar, args: &SettingsArgs) -> anyhow::Re
 impl FixedSettings {
     pub(super) fn of(settings: &Settings) -> Self {
         let mut values = serde_json::to_value(&settings.config).unwrap_or_default();
-        values["links"]["udp"] = settings.link_options.udp.into();
         if settings.is_in_memory {
             values["data_dir"] = NO_DATA_DIR.into();
         }

@@ -64,7 +64,7 @@ impl Trial {
         identity
             .iter_mut()
             .for_each(|identity| drop(identity.take_damaged()));
-        let node = Node::start_guarded_with(config, settings.link_options, identity).await?;
+        let node = Node::start_guarded(config, identity).await?;
         let address: Seed = address.host_and_port().parse()?;
         let is_among_seeds = seeds.contains(&address);
         let test = async |seed: Seed| {

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use tidings::Message;
+use tidings_servers::auth::TokenKeys;
 use tokio::time::timeout;
 
 use super::{TestServer, identities};
@@ -140,6 +141,10 @@ async fn events_show_only_what_the_identity_may_receive() {
 
     let mut changed = identities(&server.key);
     changed.identities[3].role = "mute".into();
-    server.sidecar.identities().replace(&changed).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&changed, TokenKeys::default())
+        .unwrap();
     boss.expect_end().await;
 }

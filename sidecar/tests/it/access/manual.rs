@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::access::Operation;
+use tidings_servers::auth::TokenKeys;
 
 use super::operations::texts_in;
 use super::probe::{Attempt, Probe};
@@ -98,7 +99,7 @@ fn documented_roles() -> BTreeMap<String, RoleConfig> {
     let mut roles = BTreeMap::new();
     for (page, block) in blocks.iter().filter(|(_, block)| block.contains("[roles.")) {
         let config: IdentitiesConfig = toml::from_str(block).unwrap();
-        assert_eq!(config.warnings(), [""; 0]);
+        assert_eq!(config.warnings(&TokenKeys::default()), [""; 0]);
         for (name, role) in config.roles {
             assert!(
                 roles.insert(format!("{page} {name}"), role).is_none(),

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use tidings::{Message, SessionOptions};
+use tidings_servers::auth::TokenKeys;
 use tokio::time::timeout;
 
 use super::feeds::Events;
@@ -70,7 +71,11 @@ async fn overview_ends_with_the_permission_and_with_the_node() {
     demoted.expect("overview").await;
     let mut changed = identities(&server.key);
     changed.identities[3].role = "worker".into();
-    server.sidecar.identities().replace(&changed).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&changed, TokenKeys::default())
+        .unwrap();
     let end = async |events: &mut Events| {
         let rest = async { while events.next().await.is_some() {} };
         timeout(DEADLINE, rest).await.unwrap();

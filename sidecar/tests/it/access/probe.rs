@@ -3,6 +3,7 @@
 use tidings::access::Operation;
 use tidings::jobs::JobOptions;
 use tidings::streams::{NamedStreamOptions, StreamOptions};
+use tidings_servers::auth::TokenKeys;
 use tokio::task::JoinSet;
 
 use super::*;
@@ -100,9 +101,14 @@ impl Probe {
         let config = json!({ "identities": [identity], "roles": { "role": role } });
         let identities = self.sidecar.identities();
         // This ends the sessions of the last attempt.
-        identities.replace(&IdentitiesConfig::default()).unwrap();
         identities
-            .replace(&serde_json::from_value(config).unwrap())
+            .replace(&IdentitiesConfig::default(), TokenKeys::default())
+            .unwrap();
+        identities
+            .replace(
+                &serde_json::from_value(config).unwrap(),
+                TokenKeys::default(),
+            )
             .unwrap();
     }
 

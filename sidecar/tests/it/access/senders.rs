@@ -1,6 +1,7 @@
 //! The sender that clients and MCP agents see.
 
 use serde_json::{Value, json};
+use tidings_servers::auth::TokenKeys;
 
 use super::{Client, TestServer, identities};
 
@@ -33,7 +34,11 @@ async fn client_sees_the_present_role_of_a_sender_while_it_asks_for_it() {
     client
         .ask("SUB $TIDINGS.senders 1\r\nSUB work.a 2\r\n")
         .await;
-    server.sidecar.identities().replace(&changed).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&changed, TokenKeys::default())
+        .unwrap();
     assert_eq!(
         seen(&mut client).await[2..4],
         ["Tidings-Identity: tok", "Tidings-Role: worker"]

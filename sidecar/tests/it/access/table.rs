@@ -337,7 +337,10 @@ async fn by_library(server: &mut TestServer, who: &str, operation: &str) -> char
 fn permissions(role: &str) -> Permissions {
     let roles: IdentitiesConfig = toml::from_str(ROLES).unwrap();
     let role: &RoleConfig = &roles.roles[role];
-    role.rights().permissions
+    Permissions {
+        audit: None,
+        ..role.permissions()
+    }
 }
 
 #[tokio::test]

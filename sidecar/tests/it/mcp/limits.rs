@@ -1,6 +1,7 @@
 //! Permissions and limits of agents.
 
 use super::*;
+use tidings_servers::auth::TokenKeys;
 
 #[tokio::test]
 async fn mcp_identities_have_their_own_permissions_and_inboxes() {
@@ -90,7 +91,11 @@ async fn mcp_identities_have_their_own_permissions_and_inboxes() {
     let inbox = boss.subscribe("boss").await;
     let mut others = identities();
     others.identities.retain(|own| own.name != "boss");
-    server.sidecar.identities().replace(&others).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&others, TokenKeys::default())
+        .unwrap();
     let gone = boss.request(
         "tools/call",
         "receive",

@@ -1,6 +1,7 @@
 //! Topics, members and streams as resources that agents read and listen to.
 
 use std::assert_matches;
+use tidings_servers::auth::TokenKeys;
 
 use super::*;
 
@@ -353,7 +354,11 @@ async fn last_message_is_refused_once_the_role_may_no_longer_subscribe() {
     agent.read("tidings://topics/work.a").await;
     let mut config = identities();
     config.roles.get_mut("worker").unwrap().subscribe = None;
-    server.sidecar.identities().replace(&config).unwrap();
+    server
+        .sidecar
+        .identities()
+        .replace(&config, TokenKeys::default())
+        .unwrap();
     let answer = agent.answer("tidings://topics/work.a").await.to_string();
     assert!(answer.contains("may not subscribe"), "{answer}");
 }

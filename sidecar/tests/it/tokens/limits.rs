@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use tidings::Message;
-use tidings::access::{Access, Rights, User};
+use tidings::access::{Access, Permissions, User};
 use tidings::assured::{AssuredOptions, WaitFor};
 use tidings::config::{Count, Time};
 use tidings::errors::BroadcastError;
@@ -61,7 +61,7 @@ async fn user_gets_a_small_share_of_readers_and_memberships_and_slows_no_publish
     let server = Server::start().await;
     let user = User::new("eve").unwrap();
     let open = || {
-        let access = Access::of_user(&user, Rights::default());
+        let access = Access::of_user(&user, Permissions::default());
         let mut options = SessionOptions {
             access,
             ..SessionOptions::default()
@@ -141,7 +141,7 @@ async fn user_gets_a_small_share_of_assured_messages() {
     let (silent, _unread) = server.session();
     silent.subscribe(&"lobby".parse().unwrap()).unwrap();
     let [(eve, _), (alice, _)] = &["eve", "alice"].map(|name| {
-        let access = Access::of_user(&User::new(name).unwrap(), Rights::default());
+        let access = Access::of_user(&User::new(name).unwrap(), Permissions::default());
         let options = SessionOptions {
             access,
             ..SessionOptions::default()

@@ -23,7 +23,7 @@ impl Links {
         let proxy = self.config.proxy.as_ref();
         match self.config.tcp {
             false => TcpUse::Never,
-            true if !self.options.udp => TcpUse::Only,
+            true if !self.config.udp => TcpUse::Only,
             true if proxy.is_some_and(|proxy| !proxy.is_last_resort())
                 || !self.socket.tunnels.is_empty() =>
             {

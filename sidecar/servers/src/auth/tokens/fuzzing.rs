@@ -45,16 +45,8 @@ pub fn token(input: &[u8]) {
     let name = claims.user.encoded_name();
     assert!(!name.contains(['.', ':', '*', '>']));
     assert_eq!(rights.work.and_then(|work| work.allow), Some(Vec::new()));
-    let publish = rights
-        .permissions
-        .publish
-        .allow
-        .expect("the role has a list");
-    let subscribe = rights
-        .permissions
-        .subscribe
-        .allow
-        .expect("the role has a list");
+    let publish = rights.publish.allow.expect("the role has a list");
+    let subscribe = rights.subscribe.allow.expect("the role has a list");
     for pattern in publish
         .iter()
         .chain(subscribe.iter().map(|rule| &rule.pattern))

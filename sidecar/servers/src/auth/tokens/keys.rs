@@ -93,7 +93,7 @@ pub struct TokenKeyError {
     pub(crate) problem: String,
 }
 
-/// Valid keys, for [`Identities::replace_with_keys`](crate::auth::Identities::replace_with_keys).
+/// Valid keys, for [`Identities::replace`](crate::auth::Identities::replace).
 #[derive(Debug, Clone, Default)]
 pub struct TokenKeys(pub(crate) Vec<TokenKey>);
 

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
-use tidings::access::{Access, Rights, User};
+use tidings::access::{Access, Permissions, User};
 use tidings::{Node, Scope};
 use tokio::sync::Notify;
 use tokio::task::consume_budget;
@@ -70,7 +70,7 @@ struct State {
     /// The last [`SPARES_MAX`] tokens with another `sid` or `jti` that have shared the login. One of them takes
     /// over if `token` is revoked, so that a user who signs out on one device stays signed in on the others.
     spares: Vec<Arc<Token>>,
-    rights: Rights,
+    rights: Permissions,
 }
 
 #[derive(Debug)]
@@ -320,7 +320,7 @@ impl Login {
     }
 
     /// Returns whether a request with this token may use the login, and if so keeps it for that long.
-    fn share_with(&self, token: &Arc<Token>, rights: &Rights) -> bool {
+    fn share_with(&self, token: &Arc<Token>, rights: &Permissions) -> bool {
         let mut state = self.state.lock();
         let is_shared = self.kind == LoginKind::Request
             && self.ended().is_none()
@@ -357,7 +357,7 @@ impl Login {
             self.access.set_role(&token.claims.role.name);
         }
         if rights != state.rights {
-            self.access.change_rights(rights.clone());
+            self.access.change(rights.clone());
         }
         state.token = token;
         state.rights = rights;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use tidings::access::{Rights, Rules, SubscribeRule, User};
+use tidings::access::{Permissions, Rules, SubscribeRule, User};
 use tidings::{Pattern, Scope};
 
 use super::content::TokenContent;
@@ -41,7 +41,7 @@ impl TokenRules {
         &self,
         claims: &TokenContent,
         key: KeyId,
-    ) -> Result<(Rights, Option<Scope>), TokenError> {
+    ) -> Result<(Permissions, Option<Scope>), TokenError> {
         let TokenContent {
             user,
             role: narrowed,
@@ -54,15 +54,10 @@ impl TokenRules {
         if self.identities.contains(user.identity()) {
             return Err(TokenError::NameTaken);
         }
-        let mut rights = role.rights();
+        let mut rights = role.permissions();
         rights.submit = Some(key.submit_jobs);
-        let permissions = &mut rights.permissions;
-        narrow(&mut permissions.publish, narrowed.publish.as_deref(), user)?;
-        narrow(
-            &mut permissions.subscribe,
-            narrowed.subscribe.as_deref(),
-            user,
-        )?;
+        narrow(&mut rights.publish, narrowed.publish.as_deref(), user)?;
+        narrow(&mut rights.subscribe, narrowed.subscribe.as_deref(), user)?;
         if let Some(work) = &mut rights.work {
             narrow(work, narrowed.work.as_deref(), user)?;
         }

@@ -169,7 +169,7 @@ async fn submit(
     check_unreserved(&topic)?;
     let mut headers = message_headers(&headers).map_err(Error::bad_request)?;
     let mut options = job_options::read(&headers).map_err(Error::bad_request)?;
-    options.job = query.replacing(options.job);
+    options = query.replacing(options);
     options.serial = query.serial.or(options.serial);
     options.parent = query
         .parent
@@ -239,6 +239,7 @@ impl SubmitQuery {
             backoff: self.backoff.unwrap_or(of_headers.backoff),
             ttl: self.ttl.map_or(of_headers.ttl, widen),
             deadline: self.deadline.or(of_headers.deadline),
+            ..of_headers
         }
     }
 }

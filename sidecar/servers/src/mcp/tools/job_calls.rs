@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use tidings::config::Count;
-use tidings::jobs::{Due, JobOptions, JobState, SubmitOptions};
+use tidings::jobs::{Due, JobOptions, JobState};
 use tidings::{Pattern, Scope};
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +30,7 @@ impl Call<'_> {
         mut given: SubmitJobArguments,
     ) -> Result<SubmitJobResult, ToolError> {
         self.continue_trace(&mut given.headers);
-        let mut options = SubmitOptions::from(options(&given)?);
+        let mut options = options(&given)?;
         options.serial = given.serial.take().filter(|key| !key.is_empty());
         set_times(&mut options, &given, self.shared.node.unix_time())?;
         let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
@@ -46,7 +46,7 @@ impl Call<'_> {
         let session = self.shared.publishers.session(self.caller, &scope)?;
         let submitter = self.attached_session(&scope).unwrap_or(&session);
         let topic = message.topic.clone();
-        let stored = submitter.submit_with(message, &options);
+        let stored = submitter.submit(message, &options);
         drop(session);
         let receipt = stored.await?;
         let mut result = SubmitJobResult {
@@ -286,7 +286,7 @@ fn options(given: &SubmitJobArguments) -> Result<JobOptions, ToolError> {
 /// Sets the due time and the schedule. Empty texts and zeros count as missing, because some models
 /// fill in every argument.
 fn set_times(
-    options: &mut SubmitOptions,
+    options: &mut JobOptions,
     given: &SubmitJobArguments,
     now: Duration,
 ) -> Result<(), ToolError> {

@@ -6,8 +6,8 @@ use tidings::{Metadata, Pattern, QueueGroup, Topic};
 use super::Client;
 
 impl Client {
-    /// [Subscribes](Self::subscribe) as a member that has this metadata from its first moment. At a
-    /// node that cannot do that, the metadata follows the subscription. With a `start`, it follows the history.
+    /// [Subscribes](Self::subscribe) as a member that has this metadata from its first moment.
+    /// With a `start`, it follows the history.
     pub(crate) async fn subscribe_with(
         &mut self,
         pattern: &Pattern,

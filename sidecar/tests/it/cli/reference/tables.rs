@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::fs;
 
 use serde_json::Value;
-use tidings::config::LinkOptions;
 use tidings_servers::Config;
 
 use super::doc_comments::{self, Item, Member};
@@ -46,7 +45,6 @@ const SOURCES: &[(&str, &str, &str)] = &[
     ("[jobs]", "node/src/features/jobs/config.rs", "JobsConfig"),
     ("[gossip]", "membership/src/config.rs", "Config"),
     ("[links]", "transport/src/config.rs", "Config"),
-    ("[links]", "transport/src/config.rs", "LinkOptions"),
     ("[[identities]]", AUTH, "IdentityConfig"),
     (
         "[[token_keys]]",
@@ -141,9 +139,7 @@ pub(super) enum Shown {
 
 /// Returns the defaults in the form of a settings file. A setting without one is `null`.
 pub(super) fn defaults() -> Value {
-    let mut defaults = serde_json::to_value(Config::default()).unwrap();
-    defaults["links"]["udp"] = LinkOptions::default().udp.into();
-    defaults
+    serde_json::to_value(Config::default()).unwrap()
 }
 
 pub(super) fn tables() -> Vec<Table> {

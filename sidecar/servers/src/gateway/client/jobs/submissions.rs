@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tidings::jobs::{JobError, SubmitOptions};
+use tidings::jobs::{JobError, JobOptions};
 use tidings::{Headers, Message, Session, Topic};
 use tokio::time::{Sleep, sleep};
 
@@ -21,7 +21,7 @@ use crate::common::job_times::JobTimes;
 /// A job as a client has sent it.
 pub(crate) struct Submission {
     message: Message,
-    pub(crate) options: SubmitOptions,
+    pub(crate) options: JobOptions,
 }
 
 /// The submissions that wait for their receipts, up to [`COUNT_MAX`] and [`BYTES_MAX`]. Beyond that,

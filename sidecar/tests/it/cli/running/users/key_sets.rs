@@ -222,7 +222,7 @@ async fn withdrawn_key_ends_its_connections_although_no_token_asks_for_a_fetch()
     let keys: TokenKeysConfig = toml::from_str(&settings).unwrap();
     let keys = keys.parse(&config.access).unwrap();
     let identities = sidecar.identities();
-    identities.replace_with_keys(&config.access, keys).unwrap();
+    identities.replace(&config.access, keys).unwrap();
     eventually(async || (provider.requests() > 0).then_some(())).await;
     let mut client = Client::connect(&sidecar.client_addr().unwrap().to_string()).await;
     let options = json!({ "verbose": false, "auth_token": old.token() });
