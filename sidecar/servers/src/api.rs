@@ -33,15 +33,13 @@ pub use explain::{
 };
 pub use history::{HistoryChangeAnswer, HistoryRuleAnswer, HistoryRulesAnswer};
 pub use jobs::{
-    ChangedSchedule, JobAnswer, JobBytes, JobChangesAnswer, JobConfirmation, JobDetails,
-    JobDetailsPage, JobErrorAnswer, JobPageAnswer, JobReceiptAnswer, JobRunsAnswer,
-    JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
+    ChangedSchedule, JobAnswer, JobBytes, JobChangesAnswer, JobErrorAnswer, JobPageAnswer,
+    JobReceiptAnswer, JobRunsAnswer, JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
 };
 pub use mcp_agent::{
     AttachEvent, AttachRequest, AttachedWork, HistoryPlaces, McpAgentName, McpAgentNameError,
-    SessionAttachEvent, SessionAttachRequest,
 };
-pub use nodes::{LinkAnswer, ListedNode, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
+pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
 pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 pub use revocations::RevocationAnswer;

@@ -42,7 +42,7 @@ use server::Handler;
 use shared::Shared;
 pub use tools::convert_arguments;
 
-use crate::api::{AttachEvent, SessionAttachRequest};
+use crate::api::{AttachEvent, AttachRequest};
 use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
 use crate::common::long_requests::LongRequestSlots;
@@ -99,7 +99,7 @@ impl Mcp {
     pub(crate) fn attach(
         &self,
         caller: &Caller,
-        request: SessionAttachRequest,
+        request: AttachRequest,
         stopping: CancellationToken,
     ) -> Result<AttachedAgent, InboxError> {
         AttachedAgent::open(&self.shared, caller, request, stopping)

@@ -25,6 +25,7 @@ pub enum PolicyNeed {
 /// A policy for people to read.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Policy")]
+#[non_exhaustive]
 pub struct ShownPolicy {
     /// The cluster.
     pub cluster: String,
@@ -34,6 +35,10 @@ pub struct ShownPolicy {
     /// `schemas`. Each password or token hash is replaced by `hidden`.
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     pub rules: Policy,
+    /// The keys for signed tokens. Each secret is replaced by `hidden`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
+    pub token_keys: Vec<TokenKeyConfig>,
 }
 
 impl ShownPolicy {
@@ -52,34 +57,9 @@ impl ShownPolicy {
             cluster: signed.cluster().to_string(),
             version: signed.version(),
             rules,
-        })
-    }
-}
-
-/// A policy with its token keys, for people to read.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Policy")]
-#[non_exhaustive]
-pub struct ShownPolicyWithKeys {
-    /// Everything but the keys.
-    #[serde(flatten)]
-    pub policy: ShownPolicy,
-    /// The keys for signed tokens. Each secret is replaced by `hidden`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
-    pub token_keys: Vec<TokenKeyConfig>,
-}
-
-impl ShownPolicyWithKeys {
-    /// Reads a signed policy.
-    ///
-    /// # Errors
-    /// As [`ShownPolicy::of`].
-    pub fn of(signed: &SignedPolicy) -> serde_json::Result<Self> {
-        let keys = TokenKeysConfig::of_policy(signed.text())?;
-        Ok(Self {
-            policy: ShownPolicy::of(signed)?,
-            token_keys: keys.without_secrets().token_keys,
+            token_keys: TokenKeysConfig::of_policy(signed.text())?
+                .without_secrets()
+                .token_keys,
         })
     }
 }

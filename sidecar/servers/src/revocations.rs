@@ -26,7 +26,7 @@ use tracing::{error, info, warn};
 
 use self::journal::Journal;
 pub use self::journal::StoredRevocationsError;
-use crate::api::{ListedNode, RevocationAnswer};
+use crate::api::{NodeAnswer, RevocationAnswer};
 use crate::auth::{Digests, Logins, REVOCATION_BYTES_MAX, REVOCATIONS_MAX, Revocation, TokenError};
 
 /// Spreads and stores the revocations of one node. Clones share their state.
@@ -178,9 +178,9 @@ impl Revoker {
         let mut peers = self.node.nodes();
         peers.retain(|peer| !peer.is_self && !peer.left);
         if peers.iter().any(|peer| !peer.live) {
-            let mut removed = ListedNode::all(&self.node);
+            let mut removed = NodeAnswer::all(&self.node);
             removed.retain(|listed| listed.revoked);
-            peers.retain(|peer| removed.iter().all(|one| one.state.node != peer.run.node));
+            peers.retain(|peer| removed.iter().all(|one| one.node != peer.run.node));
         }
         peers
     }

@@ -14,7 +14,7 @@ use tidings::config::{Net, SystemNet};
 use tidings::identity::Document;
 use tidings::policy::SignedPolicy;
 use tidings_servers::join::Issuer;
-use tidings_servers::policy::{ShownPolicy, ShownPolicyWithKeys};
+use tidings_servers::policy::ShownPolicy;
 use tidings_servers::tls::files::{self, PRIVATE, PUBLIC};
 
 use self::source::Source;
@@ -169,9 +169,7 @@ fn has_identities(signed: &SignedPolicy) -> bool {
 
 async fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let shown = match &args.signed {
-        Some(path) => {
-            ShownPolicyWithKeys::of(&read_signed(path)?).context("cannot read the policy")?
-        }
+        Some(path) => ShownPolicy::of(&read_signed(path)?).context("cannot read the policy")?,
         None => {
             let answer = args.http.one(Method::GET, &["v1", "policy"], &[], None);
             answer.await?.value
@@ -184,13 +182,12 @@ async fn show(args: &ShowArgs) -> anyhow::Result<()> {
         cluster,
         version,
         rules,
-    } = shown.policy;
+        token_keys,
+        ..
+    } = shown;
     let mut rules = toml::Table::try_from(&rules)?;
-    if !shown.token_keys.is_empty() {
-        rules.insert(
-            "token_keys".into(),
-            toml::Value::try_from(shown.token_keys)?,
-        );
+    if !token_keys.is_empty() {
+        rules.insert("token_keys".into(), toml::Value::try_from(token_keys)?);
     }
     let signed = UNIX_EPOCH + Duration::from_secs(version.min(UNIX_SECONDS_MAX));
     output::write_stdout(format!(

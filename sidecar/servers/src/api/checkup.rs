@@ -8,7 +8,7 @@ use tidings::identity::Validity;
 use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup, Reachability, ReachedLimit};
 use tidings::{Node, NodeId, Scope, Topic};
 
-use super::nodes::{ListedNode, NodeAnswer};
+use super::nodes::NodeAnswer;
 
 /// The results of testing a node against its peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -16,7 +16,6 @@ use super::nodes::{ListedNode, NodeAnswer};
 #[schemars(rename = "Checkup")]
 pub struct CheckupAnswer {
     /// All nodes that the tested node knows, and its links to them.
-    #[schemars(with = "Vec<ListedNode>")]
     pub nodes: Vec<NodeAnswer>,
     /// Its certificate, or `None` if it runs alone.
     pub certificate: Option<CertificateAnswer>,

@@ -1,5 +1,4 @@
 use std::fmt;
-use std::ops::Deref;
 use std::time::Duration;
 
 use base64::Engine;
@@ -14,6 +13,7 @@ use tidings::{AgentName, NodeId, Sender, Topic};
 
 /// The confirmation that a job is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub struct JobReceiptAnswer {
     /// The job.
     pub id: JobId,
@@ -25,30 +25,15 @@ pub struct JobReceiptAnswer {
     pub memory_only: bool,
     /// Whether a job with the same key was stored before.
     pub duplicate: bool,
-}
-
-/// A receipt. Unlike [`JobReceiptAnswer`], it can get further fields.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-#[schemars(description = "The confirmation that a job is stored.")]
-pub struct JobConfirmation {
-    /// The fields that nodes of all versions send.
-    #[serde(flatten)]
-    pub receipt: JobReceiptAnswer,
     /// The next and the past runs, if the job is a schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs: Option<JobRunsAnswer>,
 }
 
-impl JobConfirmation {
-    /// Joins the parts.
-    pub fn new(receipt: JobReceiptAnswer, runs: Option<JobRunsAnswer>) -> Self {
-        Self { receipt, runs }
-    }
-}
-
 /// A job. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[schemars(rename = "Job")]
 pub struct JobAnswer {
     /// Its id.
     pub id: JobId,
@@ -93,18 +78,6 @@ pub struct JobAnswer {
     /// Its result, if it is done and not in a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<JobBytes>,
-}
-
-/// A job. Times are milliseconds since the Unix epoch.
-///
-/// Unlike [`JobAnswer`], it can get further fields.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-#[schemars(rename = "Job")]
-pub struct JobDetails {
-    /// The fields that nodes of all versions send.
-    #[serde(flatten)]
-    pub job: JobAnswer,
     /// When it is due, if it waits for its time or for the end of a backoff.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due_ms: Option<u64>,
@@ -140,9 +113,9 @@ pub struct JobDetails {
 /// A page of jobs, sorted by state, then by topic, and then in the order of submission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "JobPage")]
-pub struct JobDetailsPage {
+pub struct JobPageAnswer {
     /// The jobs.
-    pub jobs: Vec<JobDetails>,
+    pub jobs: Vec<JobAnswer>,
     /// The `after` of the next page, or null on the last one. Even an empty page may have a next one.
     pub next: Option<String>,
     /// Live nodes that have not answered.
@@ -247,17 +220,6 @@ pub enum JobBytes {
     },
 }
 
-/// A page of jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobPageAnswer {
-    /// The jobs, sorted by state, then by topic, and then in the order of submission.
-    pub jobs: Vec<JobAnswer>,
-    /// The `after` of the next page; none if this is the last one.
-    pub next: Option<String>,
-    /// Live nodes that have not answered.
-    pub unanswered: Vec<NodeId>,
-}
-
 /// The topics that have jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "JobTopics")]
@@ -335,6 +297,7 @@ impl From<JobReceipt> for JobReceiptAnswer {
             copies_on_disk: receipt.copies_on_disk,
             memory_only: receipt.copies_on_disk == 0,
             duplicate: receipt.is_duplicate,
+            runs: None,
         }
     }
 }
@@ -354,6 +317,19 @@ impl From<JobInfo> for JobAnswer {
                 .as_ref()
                 .map(|message| (&message.payload).into()),
             result: job.result.as_ref().map(Into::into),
+            due_ms: job.due.map(millis),
+            schedule: job.schedule.as_ref().map(Into::into),
+            runs: JobRunsAnswer::of(&job),
+            run_of: job.run_of,
+            serial: job.serial,
+            waits_for: job.waits_for,
+            parent: job.parent,
+            traceback: job.traceback,
+            payload_start: job
+                .payload_start
+                .as_ref()
+                .map(|start| (&start.bytes).into()),
+            payload_bytes: job.payload_start.as_ref().map(|start| start.total_bytes),
             id: job.id,
             topic: job.topic,
             state: job.state,
@@ -372,36 +348,7 @@ impl From<JobInfo> for JobAnswer {
     }
 }
 
-impl From<JobInfo> for JobDetails {
-    fn from(job: JobInfo) -> Self {
-        Self {
-            due_ms: job.due.map(millis),
-            schedule: job.schedule.as_ref().map(Into::into),
-            runs: JobRunsAnswer::of(&job),
-            run_of: job.run_of,
-            serial: job.serial.clone(),
-            waits_for: job.waits_for,
-            parent: job.parent,
-            traceback: job.traceback.clone(),
-            payload_start: job
-                .payload_start
-                .as_ref()
-                .map(|start| (&start.bytes).into()),
-            payload_bytes: job.payload_start.as_ref().map(|start| start.total_bytes),
-            job: job.into(),
-        }
-    }
-}
-
-impl Deref for JobDetails {
-    type Target = JobAnswer;
-
-    fn deref(&self) -> &JobAnswer {
-        &self.job
-    }
-}
-
-impl From<JobPage> for JobDetailsPage {
+impl From<JobPage> for JobPageAnswer {
     fn from(page: JobPage) -> Self {
         Self {
             jobs: page.jobs.into_iter().map(Into::into).collect(),
@@ -478,16 +425,6 @@ impl From<JobChanges> for JobChangesAnswer {
             count: changes.count,
             skipped: changes.skipped,
             unanswered: changes.unanswered,
-        }
-    }
-}
-
-impl From<JobPage> for JobPageAnswer {
-    fn from(page: JobPage) -> Self {
-        Self {
-            jobs: page.jobs.into_iter().map(Into::into).collect(),
-            next: page.next,
-            unanswered: page.unanswered,
         }
     }
 }

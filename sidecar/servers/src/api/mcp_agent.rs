@@ -12,6 +12,8 @@ use tidings::{AgentName, Pattern, Topic};
 
 /// The request that attaches an MCP agent. The agent lives as long as the response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[schemars(inline)]
 pub struct AttachRequest {
     /// The agent's name: up to 64 bytes of letters, digits, `-` and `_`.
     pub name: McpAgentName,
@@ -24,16 +26,6 @@ pub struct AttachRequest {
     /// Up to 16 topics whose waiting jobs are announced, besides the agent's mail.
     #[serde(default)]
     pub jobs: Vec<Pattern>,
-}
-
-/// An [`AttachRequest`] for one of the sessions that may share a name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-#[schemars(inline)]
-pub struct SessionAttachRequest {
-    /// The agent.
-    #[serde(flatten)]
-    pub agent: AttachRequest,
     /// A random number, which gives the session [its own mail](McpAgentName::mail_of_session).
     pub session: Option<u32>,
     /// The sub-agent that uses this session. Others see it as `NAME/SUB_AGENT`.
@@ -68,11 +60,14 @@ pub struct AttachedWork {
     pub reasons: BTreeMap<Topic, ClaimReason>,
 }
 
-impl SessionAttachRequest {
+impl AttachRequest {
     /// Creates the request for the session with this number.
-    pub fn new(agent: AttachRequest, session: u32) -> Self {
+    pub fn new(name: McpAgentName, session: u32) -> Self {
         Self {
-            agent,
+            name,
+            resumed: false,
+            wake_for: Vec::new(),
+            jobs: Vec::new(),
             session: Some(session),
             sub_agent: None,
             work: None,
@@ -89,6 +84,9 @@ pub enum AttachEvent {
     Attached {
         /// The value of [`INBOX_HEADER`](Self::INBOX_HEADER) for the agent's requests to `/mcp`.
         inbox: String,
+        /// The places at which the agent's subscriptions begin.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        places: HistoryPlaces,
     },
     /// New jobs of permitted senders are waiting.
     Waiting {
@@ -101,18 +99,6 @@ pub enum AttachEvent {
 /// no cursor yet has the place `first`: if its topic gets a history later, every recorded message
 /// is new to the subscription.
 pub type HistoryPlaces = BTreeMap<Pattern, String>;
-
-/// An [`AttachEvent`] with the places at which the agent's subscriptions begin.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct SessionAttachEvent {
-    /// The event.
-    #[serde(flatten)]
-    pub event: AttachEvent,
-    /// Only the first event has places.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub places: HistoryPlaces,
-}
 
 impl AttachEvent {
     /// The header that makes a request to `/mcp` one of an attached agent.

@@ -11,20 +11,8 @@ use tidings::{Node, NodeId};
 
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Node")]
 #[non_exhaustive]
-#[schemars(rename = "Node")]
-pub struct ListedNode {
-    /// The node's state.
-    #[serde(flatten)]
-    pub state: NodeAnswer,
-    /// Whether its certificate is revoked. Only the list of nodes says so.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub revoked: bool,
-}
-
-/// A node of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Node")]
 pub struct NodeAnswer {
     /// The node's name.
     pub node: NodeId,
@@ -50,6 +38,9 @@ pub struct NodeAnswer {
     /// no seeds, and for all other nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alone: Option<String>,
+    /// Whether its certificate is revoked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revoked: bool,
 }
 
 /// The link between the answering node and one of its peers.
@@ -119,31 +110,13 @@ impl ReadyAnswer {
     }
 }
 
-impl ListedNode {
-    /// Returns all nodes that this node knows.
-    pub fn all(node: &Node) -> Vec<Self> {
-        let list = |state: NodeAnswer| {
-            let issued_by = match (state.is_self, state.live) {
-                (true, _) => node.certificate().map(|validity| validity.not_before()),
-                (false, true) => None,
-                // Use the start of the node's run. If the cluster admitted a run that began after
-                // the revocation, that run must have a new certificate.
-                (false, false) => Some(Duration::from_secs(state.incarnation.get() / 1_000)),
-            };
-            let known = node.revocations().zip(issued_by);
-            let revoked = known.is_some_and(|(known, at)| known.is_revoked(&state.node, at));
-            Self { state, revoked }
-        };
-        NodeAnswer::all(node).into_iter().map(list).collect()
-    }
-}
-
 impl NodeAnswer {
     /// Returns all nodes that this node knows.
     pub fn all(node: &Node) -> Vec<Self> {
         let links = node.links().into_iter();
         let mut links: BTreeMap<_, _> = links.map(|link| (link.peer.clone(), link)).collect();
         let answer = |summary: NodeSummary| Self {
+            revoked: is_revoked(node, &summary),
             link: links.remove(&summary.run.node).map(Into::into),
             alone: summary.is_self.then(|| node.alone()).flatten(),
             clients: summary.door.addrs().to_vec(),
@@ -156,6 +129,18 @@ impl NodeAnswer {
         };
         node.nodes().into_iter().map(answer).collect()
     }
+}
+
+fn is_revoked(node: &Node, summary: &NodeSummary) -> bool {
+    let issued_by = match (summary.is_self, summary.live) {
+        (true, _) => node.certificate().map(|validity| validity.not_before()),
+        (false, true) => None,
+        // Use the start of the node's run. If the cluster admitted a run that began after
+        // the revocation, that run must have a new certificate.
+        (false, false) => Some(Duration::from_secs(summary.run.incarnation.get() / 1_000)),
+    };
+    let known = node.revocations().zip(issued_by);
+    known.is_some_and(|(known, at)| known.is_revoked(&summary.run.node, at))
 }
 
 impl From<LinkInfo> for LinkAnswer {

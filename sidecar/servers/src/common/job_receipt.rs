@@ -3,7 +3,7 @@
 use tidings::jobs::{JobError, JobOptions};
 use tidings::{Message, Session};
 
-use crate::api::{JobConfirmation, JobRunsAnswer};
+use crate::api::{JobReceiptAnswer, JobRunsAnswer};
 
 /// Submits a job. The answer for a schedule has its next runs, which show how its times were understood.
 /// The session must stay open for that.
@@ -11,7 +11,7 @@ pub(crate) fn submit(
     session: &Session,
     message: Message,
     options: &JobOptions,
-) -> impl Future<Output = Result<JobConfirmation, JobError>> + Send + use<> {
+) -> impl Future<Output = Result<JobReceiptAnswer, JobError>> + Send + use<> {
     let stored = session.submit(message, options);
     let jobs = options.schedule.as_ref().map(|_| session.jobs());
     async move {
@@ -23,6 +23,9 @@ pub(crate) fn submit(
             None => None,
         };
         let runs = schedule.as_ref().and_then(JobRunsAnswer::of);
-        Ok(JobConfirmation::new(receipt.into(), runs))
+        Ok(JobReceiptAnswer {
+            runs,
+            ..receipt.into()
+        })
     }
 }

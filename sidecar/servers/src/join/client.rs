@@ -56,40 +56,14 @@ pub enum RequestError {
     Refused(#[from] Refusal),
 }
 
-/// Asks the issuer for a certificate. Returns the answer, and the address that gave it.
+/// Asks the issuer for a certificate. Returns the answer, and the path that has worked, which may lead
+/// through the `proxy`.
 ///
 /// The request is sent only after the server has proved that it has the key of the token's authority.
 ///
 /// # Errors
 /// A [`Refusal`], or the reason why there is no answer of that authority.
 pub async fn request(
-    issuer: &Address,
-    token: &Token,
-    request: &Request,
-) -> Result<(Welcome, SocketAddr), RequestError> {
-    request_through(None, issuer, token, request).await
-}
-
-/// Works like [`request`], but also tries this proxy. The address is unspecified if only the proxy
-/// can resolve the issuer's name.
-///
-/// # Errors
-/// As [`request`].
-pub async fn request_through(
-    proxy: Option<&Proxy>,
-    issuer: &Address,
-    token: &Token,
-    request: &Request,
-) -> Result<(Welcome, SocketAddr), RequestError> {
-    let (welcome, path) = request_with_path(proxy, issuer, token, request).await?;
-    Ok((welcome, path.addr))
-}
-
-/// Works like [`request_through`], and returns the path that has worked.
-///
-/// # Errors
-/// As [`request`].
-pub async fn request_with_path(
     proxy: Option<&Proxy>,
     issuer: &Address,
     token: &Token,

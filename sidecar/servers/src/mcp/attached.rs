@@ -18,10 +18,7 @@ use super::inbox::agent_inbox::AgentInbox;
 use super::inbox::attachment::Attachment;
 use super::inbox::inbox_handle::InboxHandle;
 use super::shared::Shared;
-use crate::api::{
-    AttachEvent, AttachRequest, AttachedWork, HistoryPlaces, SessionAttachEvent,
-    SessionAttachRequest,
-};
+use crate::api::{AttachEvent, AttachRequest, AttachedWork, HistoryPlaces};
 use crate::common::caller::Caller;
 
 /// Keeps an agent's inbox open. Dropping it ends the inbox, and gives its jobs back.
@@ -46,18 +43,14 @@ impl AttachedAgent {
     pub(super) fn open(
         shared: &Arc<Shared>,
         caller: &Caller,
-        SessionAttachRequest {
-            agent: mut request,
-            session,
-            sub_agent,
-            work,
-            history,
-        }: SessionAttachRequest,
+        mut request: AttachRequest,
         stopping: CancellationToken,
     ) -> Result<Self, InboxError> {
         let name = request.name.clone();
+        let work = request.work.take();
+        let history = request.history.take();
         let scope = caller.publish_scope(None).map_err(SubscribeError::from)?;
-        let shown_name = match sub_agent {
+        let shown_name = match &request.sub_agent {
             Some(sub_agent) => AgentName::nearest(&format!("{name}/{sub_agent}")),
             None => Some(name.agent().clone()),
         };
@@ -67,7 +60,7 @@ impl AttachedAgent {
         request.jobs.retain(|pattern| *pattern != name.mail());
         request.jobs.insert(0, name.mail());
         // A role may allow only the mail that all sessions share.
-        let own_mail = session.map(|session| name.mail_of_session(session));
+        let own_mail = request.session.map(|session| name.mail_of_session(session));
         let own_mail = own_mail.filter(|topic| inbox.session.may_work(topic).is_ok());
         request.jobs.extend(own_mail.clone());
         let mut agent = Self {
@@ -109,13 +102,14 @@ impl AttachedAgent {
 
     /// Waits for the next event. Returns `None` once the node stops, or the agent has lost its
     /// permission.
-    pub(crate) async fn next_event(&mut self) -> Option<SessionAttachEvent> {
+    pub(crate) async fn next_event(&mut self) -> Option<AttachEvent> {
         let stopping = self.stopping.clone();
         let next = async {
             if let Some(work) = self.earlier_work.take() {
                 self.inbox.resume(&self.shared.node, work).await;
                 let inbox = self.handle.to_string();
-                return Some(AttachEvent::Attached { inbox });
+                let places = std::mem::take(&mut self.places);
+                return Some(AttachEvent::Attached { inbox, places });
             }
             loop {
                 sleep_until(self.next_look).await;
@@ -132,10 +126,7 @@ impl AttachedAgent {
                 }
             }
         };
-        Some(SessionAttachEvent {
-            event: stopping.run_until_cancelled(next).await??,
-            places: std::mem::take(&mut self.places),
-        })
+        stopping.run_until_cancelled(next).await?
     }
 
     /// An agent that has not reacted to a notice is busy, so further ones would only pile up.

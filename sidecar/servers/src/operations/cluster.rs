@@ -19,7 +19,7 @@ use tidings::{MemberId, NodeId, Pattern, Scope, Topic};
 use super::context::{Context, OperationError};
 use super::definition::{Definition, Effort, Request};
 use super::payload;
-use crate::api::{AgentPageAnswer, ListedMember, ListedNode, TopicAnswer};
+use crate::api::{AgentPageAnswer, ListedMember, NodeAnswer, TopicAnswer};
 use crate::common::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
@@ -60,7 +60,7 @@ pub(crate) struct ListNodes {}
 /// The nodes of the cluster.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct NodeList {
-    pub(crate) nodes: Vec<ListedNode>,
+    pub(crate) nodes: Vec<NodeAnswer>,
 }
 
 impl Request for ListNodes {
@@ -71,7 +71,7 @@ impl Request for ListNodes {
         // Nodes belong to no scope. A caller that may see its own scope sees them.
         context.readable_scope(None)?;
         Ok(NodeList {
-            nodes: ListedNode::all(&context.node),
+            nodes: NodeAnswer::all(&context.node),
         })
     }
 }

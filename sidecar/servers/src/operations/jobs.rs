@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::context::{Context, OperationError};
 use super::definition::{Arguments, Definition, Effort, Request};
 use super::payload;
-use crate::api::{JobChangesAnswer, JobDetails, JobDetailsPage, JobTopicsAnswer};
+use crate::api::{JobAnswer, JobChangesAnswer, JobPageAnswer, JobTopicsAnswer};
 use crate::common::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
@@ -134,7 +134,7 @@ pub type PageJobs = Count<1, 1_000>;
 
 impl Request for ListJobs {
     type Output = JobPage;
-    type Answer = JobDetailsPage;
+    type Answer = JobPageAnswer;
 
     async fn run(self, context: &Context) -> Result<Self::Output, OperationError> {
         let filter = JobFilter {
@@ -202,7 +202,7 @@ type ClientWait = Time<0, { 30 * 86_400_000 }>;
 
 impl Request for GetJob {
     type Output = JobInfo;
-    type Answer = JobDetails;
+    type Answer = JobAnswer;
 
     fn effort(&self) -> Effort {
         self.wait.map_or(Effort::Brief, |_| Effort::Wait)
@@ -227,7 +227,7 @@ struct WaitForJob {
 
 impl Request for WaitForJob {
     type Output = JobInfo;
-    type Answer = JobDetails;
+    type Answer = JobAnswer;
 
     fn effort(&self) -> Effort {
         Effort::Wait
@@ -269,7 +269,7 @@ struct WaitForStream {
 #[schemars(rename = "NextStream")]
 enum NextStreamAnswer {
     Stream(JobStream),
-    Ended(Box<JobDetails>),
+    Ended(Box<JobAnswer>),
     // A description could show a job that has just ended, and hide its stream.
     /// The time to wait has passed.
     NotYet {},
@@ -322,7 +322,7 @@ enum Change {
 
 impl Request for ChangeJob {
     type Output = JobInfo;
-    type Answer = JobDetails;
+    type Answer = JobAnswer;
 
     async fn run(self, context: &Context) -> Result<Self::Output, OperationError> {
         let jobs = context.jobs(self.scope)?;

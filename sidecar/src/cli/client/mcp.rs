@@ -10,7 +10,7 @@ use reqwest::StatusCode;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 use tidings_servers::address::Address;
-use tidings_servers::api::{AttachEvent, HistoryPlaces, SessionAttachEvent, SessionAttachRequest};
+use tidings_servers::api::{AttachEvent, AttachRequest, HistoryPlaces};
 use tidings_servers::mcp_json::parse_answer;
 
 use crate::cli::client::credentials::CredentialsArgs;
@@ -71,7 +71,7 @@ impl McpNodeArgs {
     pub(crate) async fn attach(
         &self,
         local: Option<SocketAddr>,
-        request: &SessionAttachRequest,
+        request: &AttachRequest,
     ) -> anyhow::Result<(McpClient, AgentEvents, HistoryPlaces)> {
         let servers = match local {
             Some(http) => Some(Selected::read()?.at(http)),
@@ -85,7 +85,7 @@ impl McpNodeArgs {
         );
         let node = events.0.node().clone();
         let first = events.next().await?;
-        let AttachEvent::Attached { inbox } = first.event else {
+        let AttachEvent::Attached { inbox, places } = first else {
             return Err(anyhow!("the node at {node} did not attach the agent"));
         };
         let client = McpClient {
@@ -94,13 +94,13 @@ impl McpNodeArgs {
             credentials: self.credentials.clone(),
             inbox,
         };
-        Ok((client, events, first.places))
+        Ok((client, events, places))
     }
 }
 
 impl AgentEvents {
     /// Returns the next event. Skips those that only a later version knows.
-    pub(crate) async fn next(&mut self) -> anyhow::Result<SessionAttachEvent> {
+    pub(crate) async fn next(&mut self) -> anyhow::Result<AttachEvent> {
         loop {
             if let Ok(event) = parse_answer(&self.0.next().await?) {
                 return Ok(event);

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use tidings::NodeId;
-use tidings_servers::api::{LinkAnswer, ListedNode, MissingLinkAnswer, NodeAnswer};
+use tidings_servers::api::{LinkAnswer, MissingLinkAnswer, NodeAnswer};
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output::{or_dash, table};
@@ -23,12 +23,12 @@ pub(crate) async fn nodes(args: &NodesArgs) -> anyhow::Result<()> {
     nodes.print(|nodes| render(nodes, args.long))
 }
 
-fn render(nodes: &[ListedNode], long: bool) -> String {
-    let alone = nodes.iter().filter_map(|ListedNode { state: node, .. }| {
+fn render(nodes: &[NodeAnswer], long: bool) -> String {
+    let alone = nodes.iter().filter_map(|node| {
         let reason = node.alone.as_ref()?;
         Some(format!("\n{} is alone: {reason}\n", node.node))
     });
-    let unlinked = nodes.iter().filter_map(|ListedNode { state: node, .. }| {
+    let unlinked = nodes.iter().filter_map(|node| {
         let MissingLinkAnswer { seconds, cause } = missing_link(node)?;
         Some(format!(
             "\nno link to {} for {seconds} s: {cause}\n",
@@ -42,22 +42,17 @@ fn missing_link(node: &NodeAnswer) -> Option<&MissingLinkAnswer> {
     node.link.as_ref()?.missing.as_ref()
 }
 
-fn render_table(nodes: &[ListedNode], long: bool) -> String {
+fn render_table(nodes: &[NodeAnswer], long: bool) -> String {
     if !long {
         return table(&HEADINGS, nodes, cells);
     }
     let headings = [&HEADINGS[..], &["CLIENTS"], &LINK_HEADINGS].concat();
-    let paths = render_paths(
-        nodes
-            .iter()
-            .map(|node| (&node.state.node, node.state.link.as_ref())),
-    );
-    let rows = table(&headings, nodes, |listed| {
-        let node = &listed.state;
+    let paths = render_paths(nodes.iter().map(|node| (&node.node, node.link.as_ref())));
+    let rows = table(&headings, nodes, |node| {
         let clients: Vec<_> = node.clients.iter().map(ToString::to_string).collect();
         let clients = Some(clients.join(" ")).filter(|clients| !clients.is_empty());
         let link = link_cells(node.link.as_ref());
-        [cells(listed), vec![or_dash(clients)], link].concat()
+        [cells(node), vec![or_dash(clients)], link].concat()
     });
     rows + &paths
 }
@@ -82,11 +77,10 @@ pub(crate) fn render_paths<'a>(
 }
 
 /// Returns the columns under [`HEADINGS`].
-fn cells(listed: &ListedNode) -> Vec<String> {
-    let node = &listed.state;
+fn cells(node: &NodeAnswer) -> Vec<String> {
     let state = match (node.live, node.is_self) {
-        (_, true) if listed.revoked => "revoked, this node",
-        (_, false) if listed.revoked => "revoked",
+        (_, true) if node.revoked => "revoked, this node",
+        (_, false) if node.revoked => "revoked",
         (_, true) if node.draining => "draining, this node",
         (_, true) if node.alone.is_some() => "alone, this node",
         (_, true) => "live, this node",

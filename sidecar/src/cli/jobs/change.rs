@@ -5,7 +5,7 @@ use clap::Args;
 use serde_json::json;
 use tidings::Pattern;
 use tidings::jobs::{JobAction, JobId, JobState};
-use tidings_servers::api::{ChangedSchedule, JobChangesAnswer, JobDetails};
+use tidings_servers::api::{ChangedSchedule, JobAnswer, JobChangesAnswer};
 use tidings_servers::operations::jobs::ChangeJobs;
 
 use super::list::state_parser;
@@ -51,7 +51,7 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
     };
     let mut requests = connect(args.client, RetryArgs::default()).await?;
     if let Some(id) = args.id {
-        let job: JobDetails = requests.ask(request(&format!("{verb}.{id}"), "")?).await?;
+        let job: JobAnswer = requests.ask(request(&format!("{verb}.{id}"), "")?).await?;
         return output::write_stdout(match action {
             _ if args.json => serde_json::to_string(&job)? + "\n",
             JobAction::Delete => format!("job {id} is deleted\n"),

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tidings::jobs::{JobError, JobId, JobState, JobStream};
 use tidings::streams::StreamEnd;
-use tidings_servers::api::{JobBytes, JobDetails};
+use tidings_servers::api::{JobAnswer, JobBytes};
 use tokio::time::sleep;
 
 use super::requests::{ask_about_known_job, request};
@@ -19,7 +19,7 @@ use crate::cli::output;
 #[serde(untagged)]
 enum Next {
     Stream(JobStream),
-    Ended(Box<JobDetails>),
+    Ended(Box<JobAnswer>),
 }
 
 /// How much of an attempt's stream has been printed.
@@ -34,7 +34,7 @@ struct Printed {
 
 /// Prints the output of a job until the job has ended. Returns the job, without its result if the
 /// output takes the place of that.
-pub(super) async fn follow(requests: &mut Requests, id: JobId) -> anyhow::Result<JobDetails> {
+pub(super) async fn follow(requests: &mut Requests, id: JobId) -> anyhow::Result<JobAnswer> {
     let mut current = None;
     let mut printed = Printed::default();
     let mut job = loop {
@@ -83,7 +83,7 @@ pub(super) async fn follow(requests: &mut Requests, id: JobId) -> anyhow::Result
     } else if job.state == JobState::Done && current.is_some() {
         ensure!(printed.reader.missed == 0, JobError::OutputMissing(id));
         match printed.is_complete {
-            true => job.job.result = None,
+            true => job.result = None,
             false => printed.restart(job.attempt),
         }
     }

@@ -8,7 +8,7 @@ use serde_json::json;
 use tidings::jobs::{JobId, JobState};
 use tidings::{NodeId, Pattern};
 use tidings_servers::api::{
-    JobDetails, JobDetailsPage, JobRunsAnswer, JobTopicAnswer, JobTopicsAnswer,
+    JobAnswer, JobPageAnswer, JobRunsAnswer, JobTopicAnswer, JobTopicsAnswer,
 };
 use tidings_servers::operations::jobs::{CountJobs, ListJobs, PageJobs};
 
@@ -77,7 +77,7 @@ pub(super) async fn list(args: ListArgs) -> anyhow::Result<()> {
             limit: Some((limit - jobs.len()).try_into().unwrap_or(PageJobs::MAX)),
             after: next,
         });
-        let page: JobDetailsPage = requests.ask(request("list", filter.to_string())?).await?;
+        let page: JobPageAnswer = requests.ask(request("list", filter.to_string())?).await?;
         jobs.extend(page.jobs);
         unanswered.extend(page.unanswered);
         next = page.next;
@@ -85,7 +85,7 @@ pub(super) async fn list(args: ListArgs) -> anyhow::Result<()> {
             break;
         }
     }
-    let list = JobDetailsPage {
+    let list = JobPageAnswer {
         jobs,
         next,
         unanswered: unanswered.into_iter().collect(),
@@ -144,7 +144,7 @@ async fn summarise(
     Ok(())
 }
 
-fn job_row(job: &JobDetails) -> Vec<String> {
+fn job_row(job: &JobAnswer) -> Vec<String> {
     vec![
         job.id.to_string(),
         job.topic.to_string(),
@@ -156,7 +156,7 @@ fn job_row(job: &JobDetails) -> Vec<String> {
     ]
 }
 
-fn note(job: &JobDetails) -> Option<String> {
+fn note(job: &JobAnswer) -> Option<String> {
     let report = job.progress.as_deref().or(job.last_error.as_deref());
     let parts = [
         job.schedule

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use tidings::jobs::{JobId, JobState};
-use tidings_servers::api::{JobBytes, JobDetails, JobRunsAnswer};
+use tidings_servers::api::{JobAnswer, JobBytes, JobRunsAnswer};
 
 use super::requests::{connect, request};
 use crate::cli::client::nats::ClientArgs;
@@ -27,10 +27,10 @@ impl JobArgs {
     pub(super) async fn print(
         self,
         verb: &str,
-        as_text: fn(&JobDetails) -> String,
+        as_text: fn(&JobAnswer) -> String,
     ) -> anyhow::Result<()> {
         let mut requests = connect(self.client, RetryArgs::default()).await?;
-        let job: JobDetails = requests
+        let job: JobAnswer = requests
             .ask(request(&format!("{verb}.{}", self.id), "")?)
             .await?;
         output::write_stdout(match self.json {
@@ -44,7 +44,7 @@ pub(super) async fn show(args: JobArgs) -> anyhow::Result<()> {
     args.print("get", describe).await
 }
 
-fn describe(job: &JobDetails) -> String {
+fn describe(job: &JobAnswer) -> String {
     let holders: Vec<_> = job.holders.iter().map(ToString::to_string).collect();
     let sender = match &job.sender.node {
         Some(node) => format!("{} on {node}", job.sender.identity),
@@ -97,7 +97,7 @@ fn describe(job: &JobDetails) -> String {
     text
 }
 
-fn waits_for(job: &JobDetails) -> Option<String> {
+fn waits_for(job: &JobAnswer) -> Option<String> {
     (job.state == JobState::Waiting).then(|| match (job.waits_for, job.due_ms) {
         (Some(other), Some(_)) => format!("job {other}, and its own due time"),
         (Some(other), None) => format!("job {other}"),
@@ -110,7 +110,7 @@ fn waits_for(job: &JobDetails) -> Option<String> {
 }
 
 /// Names the worker that has the job, or had it last.
-pub(super) fn worker(job: &JobDetails) -> Option<String> {
+pub(super) fn worker(job: &JobAnswer) -> Option<String> {
     let node = job.worker_node.as_ref()?;
     Some(match &job.worker {
         Some(agent) => format!("{agent} on {node}"),
@@ -126,7 +126,7 @@ pub(super) fn time(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
-fn payload_start(job: &JobDetails) -> Option<String> {
+fn payload_start(job: &JobAnswer) -> Option<String> {
     let text = as_text(job.payload_start.as_ref()?);
     Some(match (&job.payload_start, job.payload_bytes) {
         (Some(JobBytes::Text(_)), Some(bytes)) if bytes > text.len() as u64 => {

@@ -5,9 +5,7 @@ use clap::{Args, value_parser};
 use tidings::Message;
 use tidings::config::Time;
 use tidings::jobs::{JobId, JobOptions, JobState};
-use tidings_servers::api::{
-    JobAnswer, JobConfirmation, JobDetails, JobReceiptAnswer, JobRunsAnswer,
-};
+use tidings_servers::api::{JobAnswer, JobReceiptAnswer, JobRunsAnswer};
 
 use super::follow::follow;
 use super::requests::{ask_about_known_job, connect, request};
@@ -130,14 +128,13 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     let submission = submission.with_headers(job.headers);
 
     let mut requests = connect(args.client, args.retry).await?;
-    let receipt = store(&mut requests, &submission, is_key_new).await?;
+    let mut receipt = store(&mut requests, &submission, is_key_new).await?;
     if receipt.duplicate && times.is_schedule() {
         output::write_stderr("this replaces the schedule of the same name, if it differs");
     }
-    let runs = match times.is_timed() {
-        true => announce_times(&mut requests, receipt.id, &times).await,
-        false => None,
-    };
+    if times.is_timed() {
+        receipt.runs = announce_times(&mut requests, receipt.id, &times).await;
+    }
     if receipt.duplicate && has_key {
         output::write_stderr("a job with this key was submitted before; nothing new is stored");
     }
@@ -157,9 +154,7 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
             let job = ended(&mut requests, receipt.id, args.follow).await?;
             print_outcome(&job, args.json)
         }
-        (false, true) => output::write_stdout(
-            serde_json::to_string(&JobConfirmation::new(receipt, runs))? + "\n",
-        ),
+        (false, true) => output::write_stdout(serde_json::to_string(&receipt)? + "\n"),
         (false, false) => output::write_stdout(format!("{}\n", receipt.id)),
     }
 }
@@ -168,7 +163,7 @@ pub(super) async fn wait(args: WaitArgs) -> anyhow::Result<()> {
     let mut requests = connect(args.client, args.retry).await?;
     // A mistyped id fails here, at once.
     let get = request(&format!("get.{}", args.id), "")?;
-    let mut job: JobDetails = requests.ask_any_node(&get).await?;
+    let mut job: JobAnswer = requests.ask_any_node(&get).await?;
     if args.follow || !job.state.has_ended() {
         job = ended(&mut requests, args.id, args.follow).await?;
     }
@@ -211,7 +206,7 @@ async fn announce_times(
     times: &TimeArgs,
 ) -> Option<JobRunsAnswer> {
     let get = request(&format!("get.{id}"), "").ok()?;
-    let job: JobDetails = requests.ask(get).await.ok()?;
+    let job: JobAnswer = requests.ask(get).await.ok()?;
     let subject = if times.is_schedule() {
         "next run"
     } else {
@@ -241,7 +236,7 @@ async fn announce_times(
 }
 
 /// Waits for the end of a job that exists, and prints its output meanwhile if the caller `follows`.
-async fn ended(requests: &mut Requests, id: JobId, follows: bool) -> anyhow::Result<JobDetails> {
+async fn ended(requests: &mut Requests, id: JobId, follows: bool) -> anyhow::Result<JobAnswer> {
     if follows {
         return follow(requests, id).await;
     }
@@ -250,13 +245,13 @@ async fn ended(requests: &mut Requests, id: JobId, follows: bool) -> anyhow::Res
 }
 
 /// Prints the result of a job that has ended, and fails unless it is done.
-fn print_outcome(job: &JobDetails, as_json: bool) -> anyhow::Result<()> {
+fn print_outcome(job: &JobAnswer, as_json: bool) -> anyhow::Result<()> {
     if as_json {
         output::write_stdout(serde_json::to_string(job)? + "\n")?;
     } else if let Some(result) = &job.result {
         output::write_payload(result.decode().context("cannot parse the node's answer")?)?;
     }
-    let JobAnswer { id, attempt, .. } = &job.job;
+    let JobAnswer { id, attempt, .. } = job;
     match (job.state, &job.last_error) {
         (JobState::Done, _) => Ok(()),
         (JobState::Failed, Some(error)) => {

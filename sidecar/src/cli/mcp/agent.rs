@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tidings::Pattern;
 use tidings::history::Start;
-use tidings_servers::api::{AttachEvent, HistoryPlaces, McpAgentName, SessionAttachRequest};
+use tidings_servers::api::{AttachEvent, AttachRequest, HistoryPlaces, McpAgentName};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -109,7 +109,7 @@ impl Agent {
     pub(super) async fn stay_attached(
         &self,
         node: &McpNodeArgs,
-        mut request: SessionAttachRequest,
+        mut request: AttachRequest,
         on_waiting: impl Fn(Vec<Pattern>),
     ) -> anyhow::Result<!> {
         let starter = Starter::new();
@@ -120,7 +120,7 @@ impl Agent {
         let mut retry = Retry::default();
         loop {
             request.work = Some(self.work.borrow().attached.clone());
-            let own_topic = request.agent.name.topic();
+            let own_topic = request.name.topic();
             let place = self.subscriptions.borrow().places.get(&own_topic).cloned();
             let place = place.filter(|place| place != AttachEvent::LAPSED);
             // An agent without a place has not read anything that was sent to its name.
@@ -128,12 +128,12 @@ impl Agent {
             request.history = Some(place.unwrap_or_else(|| start.to_string()));
             let attached = async {
                 let mut events = self.attach(node, local.as_ref(), &request).await?;
-                request.agent.resumed = true;
+                request.resumed = true;
                 if retry.succeeded() {
                     output::write_stderr("connected to the node");
                 }
                 loop {
-                    if let AttachEvent::Waiting { topics } = events.next().await?.event {
+                    if let AttachEvent::Waiting { topics } = events.next().await? {
                         on_waiting(topics);
                     }
                 }
@@ -161,7 +161,7 @@ impl Agent {
         &self,
         node: &McpNodeArgs,
         local: Option<&Outcome>,
-        request: &SessionAttachRequest,
+        request: &AttachRequest,
     ) -> anyhow::Result<AgentEvents> {
         let http = local.and_then(|local| local.http);
         let (client, events, mut begun) = node.attach(http, request).await?;

@@ -11,7 +11,7 @@ use futures::{FutureExt, StreamExt};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidings::Pattern;
-use tidings_servers::api::{AttachRequest, McpAgentName, SessionAttachRequest};
+use tidings_servers::api::{AttachRequest, McpAgentName};
 use tidings_servers::{convert_arguments, mcp_json};
 use tokio::io::Stdin;
 use tokio::time::timeout;
@@ -94,17 +94,13 @@ pub(crate) async fn serve(args: ServeArgs) -> anyhow::Result<()> {
         calls: RefCell::default(),
     };
     let may_wake = !args.wake_for.is_empty();
-    let agent = AttachRequest {
-        name,
-        resumed: false,
-        wake_for: args
-            .wake_for
-            .iter()
-            .map(|name| name.trim().to_owned())
-            .collect(),
-        jobs: args.jobs,
-    };
-    let request = SessionAttachRequest::new(agent, session);
+    let mut request = AttachRequest::new(name, session);
+    request.wake_for = args
+        .wake_for
+        .iter()
+        .map(|name| name.trim().to_owned())
+        .collect();
+    request.jobs = args.jobs;
     let attached = bridge
         .agent
         .stay_attached(&args.node, request, |topics| bridge.waker.add(topics));

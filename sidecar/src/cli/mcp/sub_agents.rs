@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use serde_json::{Value, json};
 use tidings::AgentName;
-use tidings_servers::api::{AttachRequest, McpAgentName, SessionAttachRequest};
+use tidings_servers::api::{AttachRequest, McpAgentName};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
@@ -119,13 +119,7 @@ impl SubAgents {
     }
 
     fn start(&self, name: &AgentName) -> (Rc<SubAgent>, Connection) {
-        let request = AttachRequest {
-            name: self.name.clone(),
-            resumed: false,
-            wake_for: Vec::new(),
-            jobs: Vec::new(),
-        };
-        let mut request = SessionAttachRequest::new(request, rand::random());
+        let mut request = AttachRequest::new(self.name.clone(), rand::random());
         request.sub_agent = Some(name.clone());
         let agent = Rc::new(Agent::new());
         let attached = Rc::clone(&agent);

@@ -162,7 +162,7 @@ async fn enrol(
     place.prepare()?;
     let ask = async |key| {
         let request = Request::new(token, key, name.clone(), is_chosen);
-        join::request_with_path(parsed.as_ref(), issuer, token, &request).await
+        join::request(parsed.as_ref(), issuer, token, &request).await
     };
     let (welcome, path) = ask_with_fitting_key(place, &name, ask).await?;
     // A service does not get the variables of this shell.

@@ -16,7 +16,7 @@ use tidings::{Message, Scope, Topic};
 use super::body;
 use super::lists::encoded;
 use super::publish::{check_unreserved, message_headers};
-use crate::api::{JobConfirmation, JobDetails};
+use crate::api::{JobAnswer, JobReceiptAnswer};
 use crate::common::caller::Caller;
 use crate::common::job_options;
 use crate::common::job_options::{Lifetime, widen};
@@ -69,10 +69,10 @@ struct SubmitQuery {
 #[schemars(rename = "JobReceipt")]
 struct SubmitAnswer {
     #[serde(flatten)]
-    confirmation: JobConfirmation,
+    receipt: JobReceiptAnswer,
     /// The job after the wait, if the caller has asked for one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    job: Option<JobDetails>,
+    job: Option<JobAnswer>,
 }
 
 pub(super) fn add_routes(table: &mut RouteTable) {
@@ -206,9 +206,8 @@ async fn submit(
     let stored = job_receipt::submit(&session, message, &options);
     // The node now counts the job where it waits for the store.
     drop(held);
-    let confirmation = stored.await?;
+    let receipt = stored.await?;
     drop(session);
-    let receipt = &confirmation.receipt;
     let job = match jobs.zip(query.wait) {
         // The job is stored, so the caller gets its id even if the wait fails.
         Some((jobs, wait)) => jobs.ended_or_after(receipt.id, wait.get()).await.ok(),
@@ -223,7 +222,7 @@ async fn submit(
         None => format!("/v1/jobs/{}", receipt.id),
     };
     let answer = SubmitAnswer {
-        confirmation,
+        receipt,
         job: job.map(Into::into),
     };
     Ok((status, [(LOCATION, location)], Json(answer)).into_response())

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::operations::{Invocation, json_response};
-use crate::api::{ListedMember, ListedNode, TopicAnswer};
+use crate::api::{ListedMember, NodeAnswer, TopicAnswer};
 use crate::common::route::Route;
 use crate::http::error::Error;
 use crate::http::route_table::RouteTable;
@@ -23,7 +23,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     let route = Route::new("GET /v1/nodes", "cluster", "listNodes", "List the nodes")
         .query::<ListNodes>()
         .answers(200, "The nodes.")
-        .json::<Vec<ListedNode>>();
+        .json::<Vec<NodeAnswer>>();
     table.add(route, nodes);
     let route = Route::new("GET /v1/topics", "topics", "listTopics", "List the topics")
         .query::<ListTopics>()

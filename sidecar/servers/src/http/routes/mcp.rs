@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::events::{self, HEARTBEAT};
 use super::{body, mcp_batch};
-use crate::api::{SessionAttachEvent, SessionAttachRequest};
+use crate::api::{AttachEvent, AttachRequest};
 use crate::common::caller::Caller;
 use crate::common::route::Route;
 use crate::http::error::Error;
@@ -43,7 +43,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
          in `places` of the first event, and under `tidings/places` in the `_meta` of `subscribe` \
          and `receive`. `subscribe` continues from the one that it gets as `cursor`.",
     )
-    .takes_json::<SessionAttachRequest>("The agent.")
+    .takes_json::<AttachRequest>("The agent.")
     .answers(
         200,
         "Events whose data is JSON: first `{\"event\": \"attached\", \"inbox\": …}`, and \
@@ -160,9 +160,9 @@ async fn serve(
 async fn attach(
     State(state): State<HttpState>,
     caller: Caller,
-    JsonBody(request): JsonBody<SessionAttachRequest>,
+    JsonBody(request): JsonBody<AttachRequest>,
 ) -> Result<Response, Error> {
-    if request.agent.jobs.len() > JOB_TOPICS_MAX || request.agent.wake_for.len() > IDENTITIES_MAX {
+    if request.jobs.len() > JOB_TOPICS_MAX || request.wake_for.len() > IDENTITIES_MAX {
         return Err(Error::bad_request(format!(
             "an agent may be woken for at most {JOB_TOPICS_MAX} topics of jobs and {IDENTITIES_MAX} identities"
         )));
@@ -181,7 +181,7 @@ async fn attach(
         return Err(Error::unavailable("this node is leaving the cluster"));
     }
     let place = state.watchers.acquire(&caller.access)?;
-    let name = request.agent.name.clone();
+    let name = request.name.clone();
     let agent = state
         .mcp
         .attach(&caller, request, stopping)
@@ -208,7 +208,7 @@ async fn attach(
     Ok(events::response(notices, place))
 }
 
-fn event(event: &SessionAttachEvent) -> Event {
+fn event(event: &AttachEvent) -> Event {
     Event::default().data(json!(event).to_string())
 }
 

@@ -11,7 +11,7 @@ use crate::gateway::Gateway;
 use crate::http::error::Error;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
-use crate::policy::ShownPolicyWithKeys;
+use crate::policy::ShownPolicy;
 
 pub(super) fn add_routes(table: &mut RouteTable) {
     let route = Route::new(
@@ -21,7 +21,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "Get the cluster's policy",
     )
     .answers(200, "The newest policy that this node knows.")
-    .json::<ShownPolicyWithKeys>()
+    .json::<ShownPolicy>()
     .refuses(404, "The node knows no policy.")
     .refuses(500, "The policy has rules that this version cannot read.");
     table.add(route, policy);
@@ -39,13 +39,10 @@ pub(super) fn add_routes(table: &mut RouteTable) {
 }
 
 /// Shows the newest policy that the node knows.
-async fn policy(
-    _: Caller,
-    State(state): State<HttpState>,
-) -> Result<Json<ShownPolicyWithKeys>, Error> {
+async fn policy(_: Caller, State(state): State<HttpState>) -> Result<Json<ShownPolicy>, Error> {
     let policy = state.node.policies().and_then(|all| all.newest());
     let none = || Error::new(StatusCode::NOT_FOUND, "this node knows no policy");
-    let shown = ShownPolicyWithKeys::of(&policy.ok_or_else(none)?);
+    let shown = ShownPolicy::of(&policy.ok_or_else(none)?);
     let unreadable = |error| format!("this node cannot read the policy: {error}");
     shown
         .map(Json)

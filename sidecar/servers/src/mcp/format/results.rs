@@ -277,9 +277,9 @@ impl From<TopicPage> for TopicsResult {
 impl NodesResult {
     pub(crate) fn new(list: NodeList) -> Self {
         let nodes = list.nodes.into_iter().map(|node| NodeResult {
-            node: node.state.node.to_string(),
-            live: node.state.live,
-            is_self: node.state.is_self,
+            node: node.node.to_string(),
+            live: node.live,
+            is_self: node.is_self,
         });
         Self {
             nodes: nodes.collect(),

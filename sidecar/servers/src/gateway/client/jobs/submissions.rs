@@ -13,7 +13,7 @@ use tidings::{Headers, Message, Session, Topic};
 use tokio::time::{Sleep, sleep};
 
 use super::answer::{Answer, Recipient};
-use crate::api::JobConfirmation;
+use crate::api::JobReceiptAnswer;
 use crate::common::job_options;
 use crate::common::job_receipt;
 use crate::common::job_times::JobTimes;
@@ -35,7 +35,7 @@ pub(crate) struct Submissions {
 }
 
 struct Unconfirmed {
-    receipt: BoxFuture<'static, Result<JobConfirmation, JobError>>,
+    receipt: BoxFuture<'static, Result<JobReceiptAnswer, JobError>>,
     recipient: Recipient,
     bytes: usize,
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use tidings::jobs::{JobError, JobFollowing, JobId, JobOutput};
 
 use super::response::{self, Item, MissedChunksEvent, Reader};
-use crate::api::{JobDetails, NodeAnswer};
+use crate::api::{JobAnswer, NodeAnswer};
 use crate::common::route::Route;
 use crate::http::browsers;
 use crate::http::error::Error;
@@ -30,7 +30,7 @@ struct OutputAttemptEvent {
 #[derive(Serialize, JsonSchema)]
 struct OutputEndEvent {
     #[serde(flatten)]
-    job: JobDetails,
+    job: JobAnswer,
     /// Whether the rest of the output has expired, or is gone with its node.
     output_missing: bool,
 }
