@@ -1,11 +1,8 @@
 //! Makes the OpenAPI document from the descriptions of the routes and the types that they name.
 
-use std::collections::BTreeMap;
-
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, Transform};
 use schemars::{Schema, SchemaGenerator};
-use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use tidings::access::Operation;
 
@@ -19,58 +16,8 @@ struct Types {
     outputs: SchemaGenerator,
 }
 
-/// Writes a part of the document with the [`RELEASED_FIELD_ORDERS`], which a [`Value`] cannot keep.
-struct Ordered<'a> {
-    value: &'a Value,
-    /// The keys that lead to the value, each after a space.
-    path: String,
-}
-
-impl Serialize for Ordered<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Value::Object(object) = self.value else {
-            return self.value.serialize(serializer);
-        };
-        let mut fields: Vec<_> = object.iter().collect();
-        for &(path, order) in RELEASED_FIELD_ORDERS {
-            if self.path.trim_start() == path {
-                fields.sort_by_key(|(key, _)| {
-                    let position = order.iter().position(|name| *name == key.as_str());
-                    position.unwrap_or(order.len())
-                });
-            }
-        }
-        serializer.collect_map(fields.into_iter().map(|(key, value)| {
-            let path = format!("{} {key}", self.path);
-            (key, Ordered { value, path })
-        }))
-    }
-}
-
-/// Generated clients take the fields of a request's body by position.
-const RELEASED_FIELD_ORDERS: &[(&str, &[&str])] = &[
-    (
-        "components schemas NewTopicDescription properties",
-        &[
-            "description",
-            "content_type",
-            "owner",
-            "schema",
-            "json_schema",
-        ],
-    ),
-    (
-        "paths /v1/mcp/agents post requestBody content application/json schema properties",
-        &["name", "session", "resumed", "wake_for", "jobs"],
-    ),
-];
-
 pub(super) fn text(routes: &[Route]) -> String {
-    let ordered = Ordered {
-        value: &document(routes),
-        path: String::new(),
-    };
-    serde_json::to_string_pretty(&ordered).expect("a JSON value can be written") + "\n"
+    serde_json::to_string_pretty(&document(routes)).expect("a JSON value can be written") + "\n"
 }
 
 fn document(routes: &[Route]) -> Value {
@@ -82,18 +29,8 @@ fn document(routes: &[Route]) -> Value {
     };
     let mut document: Value =
         serde_json::from_str(include_str!("openapi_head.json")).expect("the file is JSON");
-    let orders = released_parameter_orders();
     for route in routes {
-        let mut operation = types.operation(route);
-        if let Some(order) = orders.get(route.id)
-            && let Some(Value::Array(parameters)) = operation.get_mut("parameters")
-        {
-            parameters.sort_by_key(|parameter| {
-                let position = order.iter().position(|name| parameter["name"] == *name);
-                position.unwrap_or(order.len())
-            });
-        }
-        document["paths"][route.path][route.method.to_lowercase()] = operation;
+        document["paths"][route.path][route.method.to_lowercase()] = types.operation(route);
     }
     for response in shared_refusals() {
         document["components"]["responses"][&response.status] = types.response(&response);
@@ -105,13 +42,6 @@ fn document(routes: &[Route]) -> Value {
     document["components"]["schemas"] = types.into_schemas().into();
     document.sort_all_objects();
     document
-}
-
-/// Returns the released parameters by the id of their route. Generated clients take parameters by
-/// position, so these keep their order, and new ones follow them.
-pub(super) fn released_parameter_orders() -> BTreeMap<&'static str, Vec<&'static str>> {
-    serde_json::from_str(include_str!("openapi_parameter_order.json"))
-        .expect("the file has lists of names")
 }
 
 /// Returns the refusals that many routes have, with their names in place of a status.

@@ -39,37 +39,6 @@ async fn start() -> (Node, String) {
 }
 
 #[tokio::test]
-async fn released_parameters_keep_their_positions() {
-    let (_node, base) = start().await;
-    let response = reqwest::get(format!("{base}/v1/openapi.json")).await;
-    let document: Value = response.unwrap().json().await.unwrap();
-    let mut orders = openapi::released_parameter_orders();
-    let paths = document["paths"].as_object().unwrap().values();
-    for operation in paths.flat_map(|path| path.as_object().unwrap().values()) {
-        let id = operation["operationId"].as_str().unwrap();
-        for (position, name) in orders.remove(id).into_iter().flatten().enumerate() {
-            assert_eq!(operation["parameters"][position]["name"], name, "{id}");
-        }
-    }
-    assert!(orders.is_empty(), "routes are missing: {orders:?}");
-}
-
-#[tokio::test]
-async fn released_fields_of_a_body_keep_their_order() {
-    let (_node, base) = start().await;
-    let response = reqwest::get(format!("{base}/v1/openapi.json")).await;
-    let text = response.unwrap().text().await.unwrap();
-    for (body, earlier, later) in [
-        ("NewTopicDescription", "owner", "json_schema"),
-        ("/v1/mcp/agents", "session", "resumed"),
-    ] {
-        let (_, rest) = text.split_once(&format!("{body:?}:")).unwrap();
-        let position = |field: &str| rest.find(&format!("{field:?}:")).unwrap();
-        assert!(position(earlier) < position(later), "{body}");
-    }
-}
-
-#[tokio::test]
 async fn openapi_document_has_every_route_and_no_other() {
     let (_node, base) = start().await;
     let mut served = BTreeSet::new();
