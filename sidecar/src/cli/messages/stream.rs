@@ -67,9 +67,11 @@ pub(crate) struct FollowArgs {
     /// The number of chunks to skip
     #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
-    /// If the connection ends, try for 30 s to continue on any node
-    #[arg(long)]
-    reconnect: bool,
+    /// If the connection ends, try for 30 s to continue on any node, which is the default
+    #[arg(long = "reconnect", conflicts_with = "exit_with_node")]
+    _reconnect: bool,
+    #[command(flatten)]
+    retry: RetryArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -161,10 +163,7 @@ async fn push_input(node: &mut Requests, opened: &Opened) -> anyhow::Result<()> 
 }
 
 async fn follow(args: FollowArgs) -> anyhow::Result<()> {
-    let retry = RetryArgs {
-        exit_with_node: !args.reconnect,
-    };
-    let mut node = connect(args.client, retry).await?;
+    let mut node = connect(args.client, args.retry).await?;
     let id = match args.name {
         None => args.id.context("give the id or the name of a stream")?,
         Some(name) => {

@@ -96,13 +96,13 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .answers(
         200,
         "The event `subscribed`, then `message` and `missed` events. Each has an ID. If a \
-         subscription cannot be resumed without loss, a `missed` event comes first. With `since` or `last` on a \
-         topic with a history, the event `live` follows the replay.",
+         subscription cannot be resumed without loss, a `missed` event comes first. On a \
+         topic with a history, the event `live` follows the replay, even an empty one.",
     )
     .event::<SubscribedEvent>("subscribed")
     .event::<MessageEvent>("message")
     .event::<MissedMessagesEvent>("missed")
-.event::<LiveEvent>("live")
+    .event::<LiveEvent>("live")
     .event::<ErrorBody>("busy");
     table.add(route, follow);
 }
@@ -117,7 +117,6 @@ async fn follow(
     headers: HeaderMap,
 ) -> Result<Response, Error> {
     let scope = caller.publish_scope(query.scope)?;
-    let wants_live = query.since.is_some() || query.last.is_some();
     let header = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
     let since = match (header, query.since.filter(|since| !since.is_empty())) {
         (Some(id), _) => Some(
@@ -169,15 +168,7 @@ async fn follow(
     }
     let everywhere = reader.feed.session.everywhere(BARRIER_MAX).await.is_ok();
     let subscribed = json!(SubscribedEvent { everywhere });
-    let greeting = event("subscribed", &subscribed, &reader);
-    match poll_fn(|cx| reader.poll_next(cx)).now_or_never().flatten() {
-        // The first event gets the cursor, so that the reader of a quiet topic can catch up too.
-        Some(item) if is_live(&item) && !wants_live => {
-            first.push(event("subscribed", &subscribed, &reader))
-        }
-        Some(item) => first.extend([greeting, event_of(&item, &reader, wants_live)]),
-        None => first.push(greeting),
-    }
+    first.push(event("subscribed", &subscribed, &reader));
     let presence = caller
         .access
         .user()
@@ -185,10 +176,7 @@ async fn follow(
     let rest = unfold(
         (reader, state.feeds),
         move |(mut reader, feeds)| async move {
-            Some((
-                next(&mut reader, &feeds, wants_live).await?,
-                (reader, feeds),
-            ))
+            Some((next(&mut reader, &feeds).await?, (reader, feeds)))
         },
     );
     Ok(events::response(iter(first).chain(rest), (place, presence)))
@@ -256,7 +244,7 @@ fn subscribe(
 }
 
 /// Returns the next event; none if the subscription has ended, or has moved to another connection.
-async fn next(reader: &mut FeedReader, feeds: &Feeds, wants_live: bool) -> Option<Event> {
+async fn next(reader: &mut FeedReader, feeds: &Feeds) -> Option<Event> {
     consume_budget().await;
     let (feed, replaced) = (Arc::clone(&reader.feed), reader.replaced.clone());
     let disallowed = async { while feed.session.disallowed().await.is_empty() {} };
@@ -266,25 +254,19 @@ async fn next(reader: &mut FeedReader, feeds: &Feeds, wants_live: bool) -> Optio
             feeds.remove(&feed);
             None
         }
-        delivery = poll_fn(|cx| reader.poll_next(cx)) => Some(event_of(&delivery?, reader, wants_live)),
+        delivery = poll_fn(|cx| reader.poll_next(cx)) => Some(event_of(&delivery?, reader)),
         () = replaced.cancelled() => None,
         () = sleep(HEARTBEAT) => Some(Event::DEFAULT_KEEP_ALIVE),
     }
 }
 
-fn is_live(item: &InboxItem) -> bool {
-    matches!(item, InboxItem::Message(message) if message.notice() == Some(Notice::Live))
-}
-
-fn event_of(item: &InboxItem, reader: &FeedReader, wants_live: bool) -> Event {
+fn event_of(item: &InboxItem, reader: &FeedReader) -> Event {
     let missed = |messages| event("missed", &json!(MissedMessagesEvent { messages }), reader);
     match item {
         InboxItem::Missed(count) => missed(Some(*count)),
         InboxItem::Message(message) => match message.notice() {
             None => event("message", &json!(MessageEvent::new(message)), reader),
-            Some(Notice::Live) if wants_live => event("live", &json!(LiveEvent {}), reader),
-            // Send only the ID, because existing clients do not expect a `live` event.
-            Some(Notice::Live) => Event::default().id(event_id(reader)),
+            Some(Notice::Live) => event("live", &json!(LiveEvent {}), reader),
             Some(_) => missed(None),
         },
     }

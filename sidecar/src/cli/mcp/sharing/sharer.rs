@@ -26,7 +26,7 @@ use tidings_servers::api::McpAgentName;
 use tokio::time::Instant;
 
 use self::common::Common;
-use self::health::{DEFAULT_HANG_TIMEOUT, Health, OVERDUE_AFTER};
+use self::health::{Health, OVERDUE_AFTER};
 use self::log::{log, log_session};
 use self::options::{Options, Revision};
 use self::session::{Session, is_work};
@@ -341,9 +341,8 @@ impl Sharer {
             .as_ref()
             .and_then(|common| Some((None, common.starting_for?)));
         let starting: Vec<_> = own.chain(common).collect();
-        let hang_timeout = self.options.hang_timeout.unwrap_or(DEFAULT_HANG_TIMEOUT);
         for &(id, time) in &starting {
-            if time >= hang_timeout.max(START_TIMEOUT_MIN) {
+            if time >= self.options.hang_timeout.max(START_TIMEOUT_MIN) {
                 self.fail(
                     id,
                     "the server has not answered its handshake in time (--hang-timeout)",

@@ -90,7 +90,7 @@ async fn new_event_source_catches_up_from_its_last_id_or_is_told_of_a_gap() {
     let declared = client.put(format!("http://{}/v1/history/room.*?last=2", node.http));
     assert_eq!(declared.send().await.unwrap().status(), 200);
     let url = format!(
-        "http://{}/v1/topics/room.1/messages?linger=false&last=0",
+        "http://{}/v1/topics/room.1/messages?linger=false",
         node.http
     );
     let mut id = events_until_live(client.get(&url)).await.pop().unwrap().1;

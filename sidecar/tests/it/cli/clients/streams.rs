@@ -54,13 +54,13 @@ fn follower_fails_if_the_stream_is_aborted_or_its_start_is_gone() {
 }
 
 #[test]
-fn follower_reconnects_only_if_it_is_asked_to() {
+fn follower_reconnects_unless_it_is_to_exit_with_its_node() {
     let node = Node::start(&[]);
     let (_writer, mut input, id) = write(&node, &[]);
-    let mut plain = follow(&node, &id);
+    let mut reconnecting = follow(&node, &id);
     let mut command = tidings(&["stream", "follow", &id, "--server", &node.client]);
-    command.arg("--reconnect");
-    let mut reconnecting = Running::start(command);
+    command.arg("--exit-with-node");
+    let mut plain = Running::start(command);
     input.write_all(b"x").unwrap();
     let mut outputs = [plain.stdout(), reconnecting.stdout()];
     for output in &mut outputs {

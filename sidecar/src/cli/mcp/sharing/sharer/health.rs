@@ -89,18 +89,12 @@ impl Liveness {
         self.silence >= OVERDUE_AFTER
     }
 
-    /// Only the user knows how long a tool may take. So without a `hang_timeout`, a call may go on for
-    /// as long as its host waits.
-    pub(super) fn is_blocked(&self, open: &[Instant], hang_timeout: Option<Duration>) -> bool {
+    pub(super) fn is_blocked(&self, open: &[Instant], hang_timeout: Duration) -> bool {
         let Some(probed_at) = self.probed_at else {
             return false;
         };
         let may_be_working =
             !self.answers_probes || open.iter().any(|at| *at <= probed_at + OVERTAKING_MAX);
-        if may_be_working && !open.is_empty() && hang_timeout.is_none() {
-            return false;
-        }
-        let hang_timeout = hang_timeout.unwrap_or(DEFAULT_HANG_TIMEOUT);
         match may_be_working {
             true => self.silence >= hang_timeout && self.requests.max(open.len()) > 1,
             false if open.is_empty() => self.silence >= hang_timeout,
@@ -109,7 +103,6 @@ impl Liveness {
     }
 }
 
-pub(super) const DEFAULT_HANG_TIMEOUT: Duration = Duration::from_secs(300);
 /// A little less than the time after which a caller tries another sharer, and may leave this one.
 pub(super) const OVERDUE_AFTER: Duration = Duration::from_secs(4);
 const FIRST_TRIAL_AFTER: Duration = Duration::from_secs(5);
@@ -125,17 +118,9 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 mod tests {
     use super::*;
 
-    fn restart(answers_probes: bool, requests: &[(u32, u32)]) -> Option<u32> {
-        restart_with(Some(Duration::from_secs(300)), answers_probes, requests)
-    }
-
     /// Returns the second at which a silent process is restarted. Each request is open from one
     /// second to another.
-    fn restart_with(
-        hang_timeout: Option<Duration>,
-        answers_probes: bool,
-        requests: &[(u32, u32)],
-    ) -> Option<u32> {
+    fn restart(answers_probes: bool, requests: &[(u32, u32)]) -> Option<u32> {
         let start = Instant::now();
         let step = Duration::from_secs(1);
         let mut liveness = Liveness {
@@ -151,7 +136,7 @@ mod tests {
                 .filter(|(from, to)| (*from..*to).contains(&second));
             let open: Vec<_> = open.map(|(from, _)| start + step * *from).collect();
             liveness.tick(step, &open, start + step * second);
-            liveness.is_blocked(&open, hang_timeout)
+            liveness.is_blocked(&open, Duration::from_secs(300))
         })
     }
 
@@ -165,23 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn call_whose_host_waits_is_not_interrupted_by_default() {
-        assert_eq!(restart_with(None, true, &[(0, 3600), (10, 3600)]), None);
-        assert_eq!(restart_with(None, true, &[(0, 60), (10, 3600)]), Some(60));
-        assert_eq!(restart_with(None, true, &[(0, 60)]), Some(300));
-    }
-
-    #[test]
     fn server_that_ignores_probes_may_be_idle() {
         assert_eq!(restart(false, &[]), None);
         assert_eq!(restart(false, &[(1001, 3600), (1010, 3600)]), Some(1300));
     }
 
     #[test]
-    fn server_that_ignores_probes_is_restarted_once_all_hosts_have_given_up() {
-        assert_eq!(
-            restart_with(None, false, &[(1001, 1060), (1010, 1500)]),
-            Some(1500)
-        );
+    fn server_that_ignores_probes_is_restarted_although_a_host_still_waits() {
+        assert_eq!(restart(false, &[(1001, 1060), (1010, 1500)]), Some(1300));
     }
 }

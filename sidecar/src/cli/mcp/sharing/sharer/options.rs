@@ -29,9 +29,8 @@ pub(super) struct Options {
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = parse_time)]
     pub(super) session_expiry: Duration,
     /// How long the server may take to start, and how long one call may block the others with --shared
-    /// [default: 5m, but no limit for a call whose host still waits]
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub(super) hang_timeout: Option<Duration>,
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_time)]
+    pub(super) hang_timeout: Duration,
     /// How long running calls may take after SIGTERM or Ctrl-C. A second signal ends them at once
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = tidings::config::parse_duration)]
     pub(super) stop_timeout: Duration,
