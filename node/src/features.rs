@@ -22,6 +22,7 @@ pub(crate) mod notary;
 pub(crate) mod operations;
 pub(crate) mod quorum;
 pub(crate) mod rates;
+pub(crate) mod release_0_6;
 pub(crate) mod resume_key;
 pub(crate) mod schemas;
 pub(crate) mod spans;

@@ -24,6 +24,7 @@ pub(crate) mod output;
 mod passwd;
 mod policy;
 mod process_group;
+mod release_0_6;
 mod run;
 mod setup;
 mod signals;

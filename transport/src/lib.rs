@@ -33,6 +33,7 @@ mod peer;
 mod proxy;
 mod quic;
 mod receive;
+mod release_0_6;
 mod seed_names;
 mod socket;
 mod stats;

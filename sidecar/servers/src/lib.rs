@@ -31,6 +31,7 @@ pub mod mcp_json;
 pub mod operations;
 mod otlp;
 pub mod policy;
+mod release_0_6;
 mod reloads;
 mod revocations;
 mod schedule_guard;

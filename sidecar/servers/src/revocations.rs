@@ -28,6 +28,7 @@ use self::journal::Journal;
 pub use self::journal::StoredRevocationsError;
 use crate::api::{NodeAnswer, RevocationAnswer};
 use crate::auth::{Digests, Logins, REVOCATION_BYTES_MAX, REVOCATIONS_MAX, Revocation, TokenError};
+use crate::release_0_6;
 
 /// Spreads and stores the revocations of one node. Clones share their state.
 #[derive(Debug, Clone)]
@@ -56,8 +57,6 @@ pub(crate) enum RevokeError {
 }
 
 /// A new revocation. The answer says whether the peer has applied it, and has stored it if it has a data directory.
-///
-/// The revocation of a login has a call of its own, because a node of release 0.6 would revoke the whole user.
 #[derive(Serialize, Deserialize)]
 struct Revoke<const IS_OF_LOGIN: bool> {
     token: String,
@@ -65,7 +64,7 @@ struct Revoke<const IS_OF_LOGIN: bool> {
 
 impl<const IS_OF_LOGIN: bool> Call for Revoke<IS_OF_LOGIN> {
     const NAME: &str = if IS_OF_LOGIN {
-        "revoke-login"
+        release_0_6::REVOKE_LOGIN
     } else {
         "revoke"
     };
@@ -86,10 +85,8 @@ impl Call for StoresRevocations {
 /// Asks for a page of identities with their revocations. It leaves out the users for whom the peer has the same digest.
 #[derive(Serialize, Deserialize)]
 struct List {
-    /// A node of release 0.6 sends none. It gets all revocations of users, and none of logins.
-    digests: Option<Digests>,
-    /// Always empty. A node of release 0.6 requires the field, and then answers with its whole list.
-    digest: Vec<u8>,
+    digests: release_0_6::UnlessOlder<Digests>,
+    digest: release_0_6::EmptyDigest,
     after: String,
 }
 

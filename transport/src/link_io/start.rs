@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use quinn::{ConnectionError, RecvStream, SendStream};
+use quinn::{RecvStream, SendStream};
 use tracing::{info, warn};
 
 use crate::link::Link;
@@ -8,7 +8,7 @@ use crate::link::links::{ConnectionGuard, Links};
 use crate::link::tasks::Tasks;
 use crate::link_io::LinkReader;
 use crate::link_io::writer::{open_lane, write_control};
-use crate::{CloseCode, LinkPath};
+use crate::{CloseCode, LinkPath, release_0_6};
 
 /// Starts the tasks of a link that is up. There are two for the control stream, one for each lane
 /// and direction, one that accepts lanes, three for the change streams, and one that waits for the end of the link.
@@ -68,23 +68,11 @@ async fn supervise(link: Arc<Link>, guard: ConnectionGuard, links: Arc<Links>) {
     let reason = link.connection.closed().await;
     info!(%peer, %incarnation, %addr, %reason, "link down");
     if CloseCode::from_error(&reason) == Some(CloseCode::Violation) {
-        if let Some(bytes) = frame_limit_in(&reason) {
+        if let Some(bytes) = release_0_6::frame_limit_in(&reason) {
             links.record_frame_limit(&link.peer, bytes);
         }
         // If the peer has refused a frame, sending it again would close every further link.
         link.peer.give_up_unconfirmed();
     }
     drop(guard);
-}
-
-/// A node of release 0.6 names its limit for frames only when it closes a link because a frame has exceeded it.
-fn frame_limit_in(reason: &ConnectionError) -> Option<usize> {
-    let ConnectionError::ApplicationClosed(close) = reason else {
-        return None;
-    };
-    let text = str::from_utf8(&close.reason)
-        .ok()?
-        .strip_prefix("frame of ")?;
-    let (_, rest) = text.split_once(" bytes, the limit is ")?;
-    rest.split_once(';')?.0.parse().ok()
 }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::Incarnation;
 
 use crate::LinkNumber;
+use crate::release_0_6::LIMIT_VERSION;
 use crate::wire::LANES_MAX;
 
 /// A message on the control stream.
@@ -259,8 +260,6 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 
 /// The newest protocol version that this node speaks.
 pub(crate) const VERSION: u16 = 14;
-/// The first protocol version in which Hello has the node's limit for frames.
-const LIMIT_VERSION: u16 = 14;
 /// The oldest protocol version that this node still speaks: that of the previous release.
 const OLDEST: u16 = 13;
 /// The size of the longest message, whatever the settings of the two nodes are.

@@ -30,7 +30,7 @@ pub enum WaitCode {
     NoMajority,
     /// Fewer than `min_nodes` nodes answer.
     TooFewNodes,
-    /// Too few nodes have run for long enough to count towards `min_nodes`. Only a node of release 0.6 waits for that.
+    /// Too few nodes have run for long enough to count towards `min_nodes`. Only the claimants of older nodes wait for that.
     NewNodes,
     /// A live node has not answered.
     SilentNode,

@@ -7,6 +7,7 @@ use super::ticket::Name;
 use crate::core::questions::Body;
 use crate::features::kept::recent::KeptWrite;
 pub(crate) use crate::features::quorum::lessees::Run;
+use crate::features::release_0_6;
 
 /// Asks for a verdict on each of the asker's tickets, once the peer has the asker's changes up to a number.
 #[derive(Debug, Serialize, Deserialize)]
@@ -21,8 +22,7 @@ pub(crate) struct ClaimQuery {
 pub(super) struct ClaimReply {
     /// The greatest ticket number or fencing number that the peer knows.
     pub(super) last_number: u64,
-    /// Only an asker of release 0.6 reads this.
-    pub(super) uptime_ms: u64,
+    pub(super) uptime_ms: release_0_6::UptimeMs,
     /// The verdicts on the first tickets, as many as fit into an answer.
     pub(super) verdicts: Vec<Verdict>,
     /// The later kept messages, the newest first. A release can overtake them, because it takes another stream.

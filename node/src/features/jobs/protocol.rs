@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidings_identity::{Incarnation, NodeId};
+use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Pattern, Scope, Topic};
 
 use super::id::JobId;
 use super::info::{JobAction, JobCounts, JobReceipt, JobState, JobStream, StopReason};
 use super::options::Due;
 use super::record::{Commit, Content, LineId, OwedTombstone, Record, Spec, Task, Tombstone};
+use crate::features::release_0_6;
 use crate::features::resume_key::Mark;
 
 /// A message on a channel.
@@ -171,8 +172,7 @@ pub(crate) enum Replication {
     Absent(NodeId),
     /// The first job that this node owns for each of some keys, as far as the sender knows. An empty list only names the node.
     HeadsOfAbsent(NodeId, Vec<(LineId, Head)>),
-    /// Only a node of release 0.6 sends this, about its peers. It is ignored.
-    HasPeer(NodeId, Incarnation),
+    HasPeer(release_0_6::KnownRun),
     /// Answers `Absent`: the sender has just opened its store, and may have forgotten the heads of that node.
     HasNotMet(NodeId),
 }

@@ -226,7 +226,7 @@ impl Spec {
 
     /// Whether two specs are equal apart from their submitters.
     ///
-    /// Release 0.6 gives a job without a TTL one of a day. These two count as equal, because the same declaration
+    /// Where no TTL was named, a schedule that release 0.6 has stored has one of a day. These two count as equal, because the same declaration
     /// would otherwise resume a paused schedule after an upgrade.
     pub(super) fn has_options_of(&self, other: &Self) -> bool {
         let options = |spec: &Self| Self {

@@ -31,8 +31,7 @@ pub struct HistoryRuleAnswer {
 pub struct HistoryChangeAnswer {
     /// Whether the pattern had a rule before.
     pub had_rule: bool,
-    /// The live nodes that have not confirmed the change within 5 s. They get it as soon as they can be reached,
-    /// or once they run release 0.6.
+    /// The live nodes that have not confirmed the change within 5 s. They get it as soon as they can be reached.
     pub unconfirmed: Vec<NodeId>,
 }
 

@@ -1,6 +1,6 @@
 //! The text of a signed policy.
 //!
-//! A node of release 0.6 refuses a role with an unknown key, so `audit` stands beside the roles, as the list `auditors`.
+//! The right `audit` is stored beside the roles, as the list `auditors`.
 //! A text without that list was signed by an earlier release, in which omitted keys granted rights.
 
 use std::collections::BTreeSet;

@@ -20,6 +20,7 @@ use crate::cli::client::credentials::MISSING_CREDENTIALS;
 use crate::cli::client::protocol::{Operation, take_operation};
 use crate::cli::client::retry::temporary;
 use crate::cli::client::tls;
+use crate::cli::release_0_6;
 
 /// A stream of bytes to a node, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
@@ -343,9 +344,8 @@ impl Client {
         let answer = self.request(request, &reply, limit).await;
         self.unsubscribe(sid, None).await?;
         let answer = answer?;
-        // At a node of release 0.6, a pattern such as `>` gets a copy of the answer.
         self.flush().await?;
-        self.early.retain(|message| message.topic != reply);
+        release_0_6::drop_copies_of_answer(&mut self.early, &reply);
         serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
     }
 

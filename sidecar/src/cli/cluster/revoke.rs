@@ -15,6 +15,7 @@ use tidings_servers::api::RevocationAnswer;
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output::first_of;
+use crate::cli::release_0_6;
 
 /// End a user's connections on all nodes, and keep the user's present tokens out
 ///
@@ -76,7 +77,7 @@ pub(crate) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
 
 fn claims(args: &RevokeArgs) -> Value {
     let now = SystemNet.unix_time().as_secs_f64();
-    let expiry = now + LIFETIME_SECONDS;
+    let expiry = now + release_0_6::REVOCATION_LIFETIME_SECONDS;
     let mut claims = json!({ "sub": args.subject, "iat": now, "exp": expiry });
     let optional = [
         ("iss", &args.issuer),
@@ -120,7 +121,5 @@ fn interpretations(key: &str) -> Option<Vec<EncodingKey>> {
     ])
 }
 
-/// Only nodes of release 0.6 read the `exp` of a revocation, and they refuse one that is much later.
-const LIFETIME_SECONDS: f64 = 365.0 * 86_400.0;
 /// Where PKCS #8 has the PKCS #1 form of an RSA key, which is the only form that the signer reads.
 const RSA_KEY_OFFSET: usize = 26;
