@@ -54,11 +54,6 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
         let _ = end;
         Ok(0)
     }
-    /// Frees the space of these bytes. A node does not call this method, so there is no need to implement it.
-    fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        let _ = (offset, bytes);
-        Err(io::ErrorKind::Unsupported.into())
-    }
 }
 
 /// A directory of this machine.
