@@ -156,7 +156,10 @@ async fn claim_ends_with_an_unused_inbox_or_with_its_attached_agent() {
     assert!(late.await.unwrap_err().contains("lost its claims"));
 
     let (bob, _connection) = attach(&server, json!({ "name": "bob" })).await;
-    sleep(2 * QUIET).await;
+    // An inbox that was used later than Ann's expires, so hers has outlasted the expiry.
+    assert_eq!(plain.claim(json!({ "path": "b" })).await["held"], true);
+    let after_expiry = bob.claim(json!({ "path": "b", "wait_seconds": 30 })).await;
+    assert_eq!(after_expiry["held"], true);
     assert_eq!(bob.claim(json!({ "path": "a" })).await["held"], false);
     drop(connection);
     assert_eq!(bob.claim(waiting).await["held"], true);
