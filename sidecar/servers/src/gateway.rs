@@ -33,7 +33,7 @@ use tokio::task::spawn_blocking;
 use tracing::info;
 
 use crate::auth::ClientOrigin;
-use crate::common::long_answers::LongAnswerPool;
+use crate::callers::long_answers::LongAnswerPool;
 use crate::listeners::acceptor::{self, Acceptor, Listener};
 use crate::listeners::descriptors;
 use crate::revocations::Revoker;

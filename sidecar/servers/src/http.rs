@@ -40,9 +40,9 @@ use axum::Router;
 use axum::http::StatusCode;
 use tokio::net::TcpListener;
 
-use crate::common::long_answers::LongAnswerPool;
-use crate::common::long_requests::LongRequestSlots;
-use crate::common::publishers::PublisherSessions;
+use crate::callers::long_answers::LongAnswerPool;
+use crate::callers::long_requests::LongRequestSlots;
+use crate::callers::publishers::PublisherSessions;
 use crate::gateway::{Clients, Gateway};
 use crate::listeners::acceptor::{self, Acceptor};
 use crate::listeners::descriptors;

@@ -15,19 +15,23 @@
 pub use tidings_bounds::address;
 pub mod api;
 pub mod auth;
+mod callers;
+mod characters;
 mod client_certificate;
-mod common;
 mod config;
 mod departure;
+mod drains;
 pub mod due_time;
 pub mod gateway;
 pub mod http;
+mod interface;
 pub mod join;
 pub mod listeners;
 pub mod log;
 mod mcp;
 #[doc(hidden)]
 pub mod mcp_json;
+mod message_options;
 pub mod operations;
 mod otlp;
 pub mod policy;
@@ -38,6 +42,7 @@ mod schedule_guard;
 #[doc(hidden)]
 pub mod sharing;
 mod sidecar;
+mod submission;
 pub mod tls;
 pub mod unix_user;
 

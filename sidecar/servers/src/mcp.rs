@@ -43,10 +43,10 @@ use shared::Shared;
 pub use tools::convert_arguments;
 
 use crate::api::{AttachEvent, AttachRequest};
-use crate::common::caller::Caller;
-use crate::common::long_answers::LongAnswerPool;
-use crate::common::long_requests::LongRequestSlots;
-use crate::common::publishers::PublisherSessions;
+use crate::callers::caller::Caller;
+use crate::callers::long_answers::LongAnswerPool;
+use crate::callers::long_requests::LongRequestSlots;
+use crate::callers::publishers::PublisherSessions;
 use crate::mcp_json::{self, Envelope};
 
 /// Answers MCP requests that the HTTP server has accepted.

@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use super::config::{Advertise, GatewayConfig};
 use super::protocol::info::{Announcement, Info};
 use super::transport::close_reason::CloseReason;
-use crate::common::call_drain::CallDrain;
-use crate::common::stream_drain::StreamDrain;
+use crate::drains::call_drain::CallDrain;
+use crate::drains::stream_drain::StreamDrain;
 use connection_record::{ConnectionRecord, ConnectionSnapshot, Counts};
 
 /// The clients of a gateway: their connections, their traffic,

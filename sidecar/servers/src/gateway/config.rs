@@ -13,7 +13,8 @@ use tidings::Scope;
 use tidings::config::{Count, MailboxConfig, Overflow, Time};
 
 use crate::auth::Identities;
-use crate::common::{mailbox_bounds, web_origin};
+use crate::callers::web_origin;
+use crate::message_options::mailbox_bounds;
 pub use advertise::Advertise;
 pub use file_mode::FileMode;
 

@@ -6,7 +6,7 @@ use tokio::sync::Semaphore;
 use super::clients::Clients;
 use super::config::GatewayConfig;
 use super::transport::tls::Tls;
-use crate::common::long_answers::LongAnswerPool;
+use crate::callers::long_answers::LongAnswerPool;
 use crate::operations::context::Context;
 use crate::revocations::Revoker;
 

@@ -16,7 +16,7 @@ use super::server::Connection;
 use super::state::HttpState;
 use super::tokens::RequestToken;
 use crate::auth::{ClientCredentials, ClientOrigin, LoginKind, NotAuthenticated};
-use crate::common::caller::Caller;
+use crate::callers::caller::Caller;
 
 /// Authenticates the caller, and checks that it may begin the operation of the route.
 impl FromRequestParts<HttpState> for Caller {

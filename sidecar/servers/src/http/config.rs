@@ -3,7 +3,7 @@ use tidings::Scope;
 use tidings::config::Count;
 
 use crate::auth::Identities;
-use crate::common::web_origin;
+use crate::callers::web_origin;
 use crate::mcp::McpConfig;
 
 /// The metrics whose labels are names. They cost time for each message, so the default is none.

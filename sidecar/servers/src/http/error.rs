@@ -10,10 +10,10 @@ use tidings::history::HistoryError;
 use tidings::jobs::JobError;
 use tidings::streams::{FollowError, StreamError};
 
-use crate::common::long_answers::LongAnswerError;
-use crate::common::long_requests::TooManyLongRequests;
-use crate::common::publishers::PublisherError;
-use crate::common::route::ErrorBody;
+use crate::callers::long_answers::LongAnswerError;
+use crate::callers::long_requests::TooManyLongRequests;
+use crate::callers::publishers::PublisherError;
+use crate::interface::route::ErrorBody;
 use crate::operations::context::OperationError;
 
 /// An error response.

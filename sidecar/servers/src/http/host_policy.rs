@@ -9,7 +9,7 @@ use tracing::warn;
 use super::config::HttpConfig;
 use super::error::{Error, TOKEN_REFUSED};
 use crate::auth::Identities;
-use crate::common::web_origin::{WebOrigin, has_host, host_form, is_from};
+use crate::callers::web_origin::{WebOrigin, has_host, host_form, is_from};
 
 /// The host names under which the node answers.
 ///

@@ -31,8 +31,8 @@ use super::route_table::RouteTable;
 use super::state::HttpState;
 use crate::api::ReadyAnswer;
 use crate::auth::NotAuthenticated;
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
+use crate::interface::route::Route;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(inline)]

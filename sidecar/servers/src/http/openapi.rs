@@ -6,8 +6,8 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 use tidings::access::Operation;
 
-use crate::common::json_schema::{make_non_null, make_plain};
-use crate::common::route::{Field, MakeSchema, Route, RouteResponse};
+use crate::interface::json_schema::{make_non_null, make_plain};
+use crate::interface::route::{Field, MakeSchema, Route, RouteResponse};
 use crate::operations::DEFINITIONS;
 
 /// Collects the named types. A field with a default is optional in an input, but present in an output.

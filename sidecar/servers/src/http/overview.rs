@@ -21,7 +21,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::collector::{Collector, Reports};
 use self::reporter::Reporter;
 use crate::api::{NodeOverview, NodeState, OverviewAnswer};
-use crate::common::long_answers::LongAnswerPool;
+use crate::callers::long_answers::LongAnswerPool;
 use crate::gateway::Clients;
 use crate::tls::status::CertificateStatus;
 

@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 use super::error::Error;
 use super::openapi;
 use super::state::HttpState;
-use crate::common::route::Route;
+use crate::interface::route::Route;
 
 #[derive(Default)]
 pub(super) struct RouteTable {

@@ -31,7 +31,7 @@ use super::host_policy::HostPolicy;
 use super::stall_timeout::StallTimeout;
 use super::tokens::RequestToken;
 use crate::auth::ClientOrigin;
-use crate::common::stream_drain::StreamDrain;
+use crate::drains::stream_drain::StreamDrain;
 use crate::listeners::acceptor::Acceptor;
 
 /// Serves the routes of `app` on all connections until the node stops.

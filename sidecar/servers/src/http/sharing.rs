@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::error::Error;
-use crate::common::call_drain::CallDrain;
-use crate::common::caller::Caller;
-use crate::common::long_answers::LongAnswerPool;
+use crate::callers::caller::Caller;
+use crate::callers::long_answers::LongAnswerPool;
+use crate::drains::call_drain::CallDrain;
 use link::NodeLink;
 use session::Session;
 pub(super) use switchboard::{Input, Reply};

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::error::{Error, TOKEN_REFUSED};
 use crate::auth::{AcceptedToken, CHECK_INTERVAL, TokenError};
-use crate::common::name_hint::name_hint;
+use crate::callers::name_hint::name_hint;
 
 /// The signed token of a request, if it has one.
 #[derive(Default)]

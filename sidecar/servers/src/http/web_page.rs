@@ -13,7 +13,7 @@ use axum::routing::{MethodRouter, get};
 use super::host_policy::PAGE_PATH;
 use super::route_table::RouteTable;
 use super::state::HttpState;
-use crate::common::route::{Route, any_bytes};
+use crate::interface::route::{Route, any_bytes};
 
 pub(super) fn add_routes(table: &mut RouteTable) {
     let route = Route::new("GET /", "dashboard", "getDashboard", "Load the dashboard")

@@ -19,7 +19,7 @@ use super::inbox::attachment::Attachment;
 use super::inbox::inbox_handle::InboxHandle;
 use super::shared::Shared;
 use crate::api::{AttachEvent, AttachRequest, AttachedWork, HistoryPlaces};
-use crate::common::caller::Caller;
+use crate::callers::caller::Caller;
 
 /// Keeps an agent's inbox open. Dropping it ends the inbox, and gives its jobs back.
 pub(crate) struct AttachedAgent {

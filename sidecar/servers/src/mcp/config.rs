@@ -1,7 +1,7 @@
 use serde::{Deserialize, Deserializer, Serialize};
 use tidings::config::{Count, MailboxConfig, Overflow, Time};
 
-use crate::common::mailbox_bounds;
+use crate::message_options::mailbox_bounds;
 
 /// The configuration of the node's MCP server.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

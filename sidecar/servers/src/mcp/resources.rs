@@ -25,8 +25,8 @@ use super::format::results::{
 use super::format::tool_error::InboxError;
 use super::shared::Shared;
 use crate::api::message::MessageResult;
-use crate::common::caller::Caller;
-use crate::common::long_requests::TooManyLongRequests;
+use crate::callers::caller::Caller;
+use crate::callers::long_requests::TooManyLongRequests;
 use crate::operations::cluster::{ListMembers, ListNodes, ListTopics, PageItems};
 use crate::operations::context::OperationError;
 use crate::operations::definition::Request;

@@ -16,8 +16,8 @@ use super::resources::{self, ReadError, ResourceUri};
 use super::shared::{AttachedCaller, Shared};
 use super::tools::calls::Call;
 use super::tools::{ATTACHED_TOOLS, INSTRUCTIONS, TOOLS, attached_tools, convert_arguments};
-use crate::common::caller::Caller;
-use crate::common::long_requests::TooManyLongRequests;
+use crate::callers::caller::Caller;
+use crate::callers::long_requests::TooManyLongRequests;
 
 /// Answers one request of one caller.
 #[derive(Clone)]

@@ -12,10 +12,10 @@ use super::inbox::inboxes::Inboxes;
 use super::inbox::owner::Owner;
 use super::inbox::remote_inbox::RemoteInbox;
 use super::pending_receives::PendingReceives;
-use crate::common::caller::Caller;
-use crate::common::long_answers::LongAnswerPool;
-use crate::common::long_requests::LongRequestSlots;
-use crate::common::publishers::PublisherSessions;
+use crate::callers::caller::Caller;
+use crate::callers::long_answers::LongAnswerPool;
+use crate::callers::long_requests::LongRequestSlots;
+use crate::callers::publishers::PublisherSessions;
 use crate::operations::context::Context;
 
 /// The state that all requests share.

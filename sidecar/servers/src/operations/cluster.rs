@@ -20,7 +20,7 @@ use super::context::{Context, OperationError};
 use super::definition::{Definition, Effort, Request};
 use super::payload;
 use crate::api::{AgentPageAnswer, ListedMember, NodeAnswer, TopicAnswer};
-use crate::common::route::Route;
+use crate::interface::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
     let agents = Route::new("GET /v1/agents", "cluster", "listAgents", "List the agents");

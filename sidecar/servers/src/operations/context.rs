@@ -12,10 +12,10 @@ use tidings::jobs::{JobError, JobId, JobInfo, Jobs};
 use tidings::{MemberId, Node, Pattern, Scope, Session};
 use tokio::time::timeout;
 
-use crate::common::caller::Caller;
-use crate::common::long_answers::{LongAnswerError, LongAnswerPool};
-use crate::common::long_requests::{LongRequestSlot, LongRequestSlots, TooManyLongRequests};
-use crate::common::publishers::{PublisherError, PublisherSessions};
+use crate::callers::caller::Caller;
+use crate::callers::long_answers::{LongAnswerError, LongAnswerPool};
+use crate::callers::long_requests::{LongRequestSlot, LongRequestSlots, TooManyLongRequests};
+use crate::callers::publishers::{PublisherError, PublisherSessions};
 
 /// The circumstances of one request.
 pub(crate) struct Context {

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::context::{Context, OperationError};
-use crate::common::route::{MakeSchema, Route};
+use crate::interface::route::{MakeSchema, Route};
 
 /// The request of an operation. The comments of its fields describe the arguments in every interface.
 pub(crate) trait Request: DeserializeOwned + JsonSchema + Send + 'static {

@@ -12,7 +12,7 @@ use super::definition::{Definition, Effort, Request};
 use super::payload;
 use crate::api::message::MessageEvent;
 use crate::api::{HistoryChangeAnswer, HistoryRulesAnswer};
-use crate::common::route::Route;
+use crate::interface::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
     let route = |name, id, summary| Route::new(name, "messages", id, summary);

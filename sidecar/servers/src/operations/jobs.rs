@@ -18,7 +18,7 @@ use super::context::{Context, OperationError};
 use super::definition::{Arguments, Definition, Effort, Request};
 use super::payload;
 use crate::api::{JobAnswer, JobChangesAnswer, JobPageAnswer, JobTopicsAnswer};
-use crate::common::route::Route;
+use crate::interface::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
     let route = |name, id, summary| Route::new(name, "jobs", id, summary);

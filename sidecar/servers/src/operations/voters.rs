@@ -7,7 +7,7 @@ use tracing::warn;
 
 use super::context::{Context, OperationError};
 use super::definition::{Definition, Request};
-use crate::common::route::Route;
+use crate::interface::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
     let list = Route::new("GET /v1/voters", "cluster", "listVoters", "List the voters");

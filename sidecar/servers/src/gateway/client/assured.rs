@@ -7,8 +7,8 @@ use tidings::{Audience, Message, Topic};
 
 use super::{Client, not_published, refusals};
 use crate::api::AssuredAnswer;
-use crate::common::assured_options;
 use crate::gateway::protocol::client_error::ClientError;
+use crate::message_options::assured_options;
 
 const TOO_LONG: &str = "the message has so many members that the list of outcomes is too long";
 

@@ -15,11 +15,11 @@ use super::jobs::workers::{
 };
 use super::jobs::{JOB_PREFIX, JobEvents};
 use super::{Client, is_dry_run, reply_to};
-use crate::common::job_times::JobTimes;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::{Publication, SERVICE_PREFIX};
 use crate::gateway::protocol::refusal::{Operation, Refusal};
 use crate::gateway::protocol::reply;
+use crate::submission::job_times::JobTimes;
 
 impl Client {
     /// Serves a publication on a subject that begins with [`JOB_PREFIX`].

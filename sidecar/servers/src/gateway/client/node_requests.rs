@@ -15,12 +15,12 @@ use super::presence::{self, set_presence};
 use super::streams::follows::CREDIT_PREFIX;
 use super::streams::polls::{self, Read};
 use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to, user_inboxes};
-use crate::common::job_options;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::{NO_SERVICE, Publication};
 use crate::gateway::protocol::refusal::{self, Refusal};
 use crate::gateway::protocol::repeats::Repeats;
 use crate::gateway::protocol::reply;
+use crate::submission::job_options;
 
 impl Client {
     /// Publishes an answer on the reply subject, or the error `too_long`

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::missed_changes;
 use crate::api::WatchAnswer;
 use crate::auth::REVOCATION_BYTES_MAX;
-use crate::common::watch_feed::WatchFeed;
+use crate::callers::watch_feed::WatchFeed;
 use crate::gateway::context::GatewayContext;
 use crate::gateway::protocol::op::NO_SERVICE;
 use crate::operations;

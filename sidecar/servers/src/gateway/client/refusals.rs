@@ -14,7 +14,7 @@ use super::pending_requests::TooManyRequests;
 use super::streams::follows::TooManyFollows;
 use super::streams::names::TooManyNames;
 use super::{Client, REFUSALS};
-use crate::common::name_hint::name_hint;
+use crate::callers::name_hint::name_hint;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Op;
 use crate::gateway::protocol::refusal::{Operation, Refusal};

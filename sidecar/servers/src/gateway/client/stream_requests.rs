@@ -11,7 +11,7 @@ use super::streams::polls::{self, Read};
 use super::streams::sources::Source;
 use super::streams::writers::LateAnswer;
 use super::streams::{Parts, StreamEvents};
-use crate::common::name_hint::name_hint;
+use crate::callers::name_hint::name_hint;
 use crate::gateway::protocol::refusal::{Operation, Refusal};
 
 impl Client {

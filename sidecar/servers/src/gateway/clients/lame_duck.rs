@@ -15,8 +15,8 @@ use tracing::info;
 
 use super::Clients;
 use super::connection_record::ConnectionRecord;
-use crate::common::call_drain::CallDrain;
-use crate::common::stream_drain::StreamDrain;
+use crate::drains::call_drain::CallDrain;
+use crate::drains::stream_drain::StreamDrain;
 
 impl Clients {
     /// Sends all clients to other nodes and accepts no new ones. Returns when no client is left.

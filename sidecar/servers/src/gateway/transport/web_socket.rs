@@ -17,7 +17,7 @@ use tungstenite::handshake::server::create_response_with_body;
 use super::peer::Peer;
 use super::stream::TcpConnection;
 use super::tls::Tls;
-use crate::common::web_origin::is_from;
+use crate::callers::web_origin::is_from;
 use crate::gateway::config::GatewayConfig;
 use crate::gateway::protocol::output::Output;
 

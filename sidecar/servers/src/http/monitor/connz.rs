@@ -11,13 +11,13 @@ use tidings::{Pattern, Scope};
 
 use super::format::{ListRange, flag, format_duration, format_time, number};
 use super::subsz::{NatsSubscription, describe_subscription};
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::gateway::{Clients, ConnectionSnapshot, Subscription, subscriptions};
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 #[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -5,10 +5,10 @@ use serde::Serialize;
 use tidings::NodeId;
 
 use super::format::format_time;
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 #[derive(Serialize, JsonSchema)]
 struct Routez {

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use tidings::{Pattern, QueueGroup};
 
 use super::format::{ListRange, flag, format_time};
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::gateway::{ConnectionRecord, Subscription, subscriptions};
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct SubszQuery {

@@ -10,12 +10,12 @@ use serde_json::{Map, Value, json};
 use tidings::NodeId;
 
 use super::format::{format_duration, format_time};
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::gateway::{GatewayConfig, NATS_VERSION, TlsOffer};
 use crate::http::error::Error;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 /// Settings and statistics under the field names of the NATS server. Only the main fields are listed
 /// here.

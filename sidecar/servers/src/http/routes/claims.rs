@@ -28,14 +28,14 @@ use super::events::{self, HEARTBEAT, event};
 use super::messages::MissedMessagesEvent;
 use crate::api::message::MessageEvent;
 use crate::api::{ClaimEnd, ClaimNotice};
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::claimants::ClaimGuard;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 use super::events;
 use crate::api::{DrainAnswer, DrainJobs, DrainProgress};
 use crate::auth::ClientOrigin;
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 pub(super) fn add_routes(table: &mut RouteTable) {
     let route = Route::new(

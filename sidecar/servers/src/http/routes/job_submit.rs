@@ -17,18 +17,18 @@ use super::body;
 use super::lists::encoded;
 use super::publish::{check_unreserved, message_headers};
 use crate::api::{JobAnswer, JobReceiptAnswer};
-use crate::common::caller::Caller;
-use crate::common::job_options;
-use crate::common::job_options::{Lifetime, widen};
-use crate::common::job_receipt;
-use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 use crate::operations::jobs::RequestWait;
+use crate::submission::job_options;
+use crate::submission::job_options::{Lifetime, widen};
+use crate::submission::job_receipt;
+use crate::submission::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 
 /// Whether the jobs of a route must have a time or a serial key.
 #[derive(Debug, Clone, Copy)]

@@ -24,15 +24,15 @@ use super::body;
 use super::events::{self, HEARTBEAT, event};
 use crate::api::JobErrorAnswer;
 use crate::api::message::MessageEvent;
-use crate::common::caller::Caller;
-use crate::common::job_options::{TRACEBACK, with_traceback};
-use crate::common::route::{ErrorBody, Route};
+use crate::callers::caller::Caller;
 use crate::http::attempts::WorkerAttempts;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
+use crate::interface::route::{ErrorBody, Route};
+use crate::submission::job_options::{TRACEBACK, with_traceback};
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct WorkQuery {

@@ -8,12 +8,12 @@ use serde::Deserialize;
 use tidings::{Scope, Topic};
 
 use crate::api::message::MessageEvent;
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct KeptQuery {

@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use super::operations::{Invocation, json_response};
 use crate::api::{ListedMember, NodeAnswer, TopicAnswer};
-use crate::common::route::Route;
 use crate::http::error::Error;
 use crate::http::route_table::RouteTable;
+use crate::interface::route::Route;
 use crate::operations::cluster::{ListMembers, ListNodes, ListTopics};
 use crate::operations::context::Context;
 use crate::operations::definition::{Request, parameters, parse, to_json};

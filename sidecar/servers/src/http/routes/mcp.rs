@@ -18,13 +18,13 @@ use tokio::time::timeout;
 use super::events::{self, HEARTBEAT};
 use super::{body, mcp_batch};
 use crate::api::{AttachEvent, AttachRequest};
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{JsonBody, without_byte_order_mark};
 use crate::http::route_table::RouteTable;
 use crate::http::server::{Connection, LongLivedResponse};
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 use crate::mcp::{InboxError, body_bytes_max, parsed_bytes};
 
 pub(super) fn add_routes(table: &mut RouteTable) {

@@ -11,7 +11,7 @@ use futures::stream::{self, StreamExt};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::common::caller::Caller;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::mcp::Mcp;
 use crate::mcp_json::Envelope;

@@ -25,14 +25,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::events::{self, HEARTBEAT, LAST_EVENT_ID};
 use crate::api::message::MessageEvent;
-use crate::common::caller::Caller;
-use crate::common::route::{ErrorBody, Route};
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::feeds::{Feed, FeedReader, Feeds};
 use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
+use crate::interface::route::{ErrorBody, Route};
 use crate::log::with_cause;
 
 #[derive(Debug, Deserialize, JsonSchema)]

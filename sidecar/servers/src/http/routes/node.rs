@@ -5,12 +5,12 @@ use axum::extract::State;
 use axum::http::StatusCode;
 
 use crate::api::CheckupAnswer;
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::gateway::Gateway;
 use crate::http::error::Error;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 use crate::policy::ShownPolicy;
 
 pub(super) fn add_routes(table: &mut RouteTable) {

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use tidings::jobs::JobError;
 use tokio::sync::oneshot;
 
-use crate::common::caller::Caller;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;

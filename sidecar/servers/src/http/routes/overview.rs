@@ -11,14 +11,14 @@ use tokio::sync::watch;
 use super::events;
 use super::topic::ScopeQuery;
 use crate::api::OverviewAnswer;
-use crate::common::caller::Caller;
-use crate::common::long_answers::LongAnswerPool;
-use crate::common::route::{ErrorBody, Route};
+use crate::callers::caller::Caller;
+use crate::callers::long_answers::LongAnswerPool;
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::overview::Latest;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::{ErrorBody, Route};
 
 pub(super) fn add_routes(table: &mut RouteTable) {
     let route = Route::new(

@@ -16,16 +16,16 @@ use tokio::time::timeout;
 
 use super::body;
 use crate::api::{AssuredAnswer, ReceiptAnswer};
-use crate::common::assured_options::{self, ASSURED_HEADER};
-use crate::common::audience;
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::gateway::SERVICE_PREFIX;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::server::{ANSWER_MAX, Connection};
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
+use crate::message_options::assured_options::{self, ASSURED_HEADER};
+use crate::message_options::audience;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct PublishQuery {

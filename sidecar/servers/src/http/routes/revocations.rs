@@ -4,12 +4,12 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::api::RevocationAnswer;
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::JsonBody;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 use crate::revocations::RevokeError;
 
 /// A request to revoke the tokens of a user.

@@ -11,12 +11,12 @@ use tidings::topics::DescribeError;
 use tidings::{Pattern, Scope, Topic};
 
 use crate::api::{DescribeRequest, ExplainAnswer, TopicAnswer};
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{JsonBody, Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct ScopeQuery {

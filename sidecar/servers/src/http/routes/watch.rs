@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 use super::events::{self, HEARTBEAT};
 use crate::api::WatchAnswer;
-use crate::common::caller::Caller;
-use crate::common::route::{ErrorBody, Route};
-use crate::common::watch_feed::WatchFeed;
+use crate::callers::caller::Caller;
+use crate::callers::watch_feed::WatchFeed;
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
+use crate::interface::route::{ErrorBody, Route};
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct WatchQuery {

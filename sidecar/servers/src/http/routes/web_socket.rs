@@ -7,12 +7,12 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
 use crate::auth::ClientOrigin;
-use crate::common::route::Route;
 use crate::gateway::{Upgrade, WebSocket};
 use crate::http::error::Error;
 use crate::http::route_table::RouteTable;
 use crate::http::stall_timeout::StallTimeout;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 pub(super) fn add_routes(table: &mut RouteTable) {
     let route = Route::new(

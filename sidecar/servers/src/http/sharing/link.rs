@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::api::WatchAnswer;
-use crate::common::audience;
-use crate::common::caller::Caller;
-use crate::common::long_answers::LongAnswerPool;
-use crate::common::watch_feed::WatchFeed;
+use crate::callers::caller::Caller;
+use crate::callers::long_answers::LongAnswerPool;
+use crate::callers::watch_feed::WatchFeed;
 use crate::http::error::Error;
+use crate::message_options::audience;
 use crate::sharing::caller::Link;
 use crate::sharing::channel::{Channel, Frame, Kind};
 use crate::sharing::roster::{CALLER, PeerId, Roster, SHARER, topic};

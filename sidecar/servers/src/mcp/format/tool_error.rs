@@ -10,9 +10,9 @@ use tidings::gateway::CallError;
 use tidings::jobs::JobError;
 use tidings::requests::RequestError;
 
-use crate::common::long_answers::LongAnswerError;
-use crate::common::long_requests::TooManyLongRequests;
-use crate::common::publishers::PublisherError;
+use crate::callers::long_answers::LongAnswerError;
+use crate::callers::long_requests::TooManyLongRequests;
+use crate::callers::publishers::PublisherError;
 use crate::operations::context::OperationError;
 
 /// Why an inbox cannot be opened. Nothing has changed.

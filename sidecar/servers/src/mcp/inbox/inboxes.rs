@@ -13,7 +13,7 @@ use super::agent_inbox::AgentInbox;
 use super::inbox_handle::InboxHandle;
 use super::last_message::LastMessage;
 use super::owner::Owner;
-use crate::common::caller::Caller;
+use crate::callers::caller::Caller;
 use crate::mcp::config::McpConfig;
 use crate::mcp::format::tool_error::InboxError;
 

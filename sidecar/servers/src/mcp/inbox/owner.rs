@@ -1,7 +1,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::auth::AcceptedToken;
-use crate::common::caller::Caller;
+use crate::callers::caller::Caller;
 
 /// Whom an inbox belongs to, or who asks for one. A call acts with the rights of the inbox, so the caller must have the
 /// same rights, whichever node has authenticated it.

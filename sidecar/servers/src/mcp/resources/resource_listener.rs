@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::ResourceUri;
 use super::followed::FollowedResource;
-use crate::common::caller::Caller;
-use crate::common::long_requests::LongRequestSlot;
-use crate::common::long_requests::TooManyLongRequests;
+use crate::callers::caller::Caller;
+use crate::callers::long_requests::LongRequestSlot;
+use crate::callers::long_requests::TooManyLongRequests;
 use crate::mcp::shared::Shared;
 
 /// A client that listens to resources.

@@ -3,9 +3,9 @@ use base64::engine::general_purpose::STANDARD;
 use rmcp::model::ResourceContents;
 use tidings::streams::{FollowError, Followed, Following, StreamEnd};
 
-use crate::common::characters::{is_text, whole_characters};
-use crate::common::stream_uri;
+use crate::characters::{is_text, whole_characters};
 use crate::mcp::format::results::{StreamResult, json};
+use crate::message_options::stream_uri;
 
 /// Reads a page of a stream: the chunks that are written so far.
 /// The page ends with the chunk that reaches 64 KiB, or with a later one that ends a character.

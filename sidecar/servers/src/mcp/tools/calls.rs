@@ -17,7 +17,7 @@ use tokio::time::{Instant, interval_at};
 
 use super::operation_tools::{self, ITEMS_MAX};
 use crate::api::message::Header;
-use crate::common::caller::Caller;
+use crate::callers::caller::Caller;
 use crate::mcp::format::arguments::{
     PublishArguments, ReceiveArguments, SubscribeArguments, UnsubscribeArguments,
 };

@@ -9,8 +9,6 @@ use tidings::{Pattern, Scope};
 use tokio::time::{Instant, sleep};
 
 use super::calls::{Call, WAIT_SECONDS_MAX};
-use crate::common::job_options::widen;
-use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 use crate::mcp::format::job_arguments::{
     GetJobArguments, ReportJobArguments, SubmitJobArguments, TakeJobArguments,
 };
@@ -23,6 +21,8 @@ use crate::mcp::inbox::taken_jobs::{Pickup, WAIT_MIN};
 use crate::mcp::shared::FoundInbox;
 use crate::operations::definition::Request;
 use crate::operations::jobs::{GetJob, RequestWait};
+use crate::submission::job_options::widen;
+use crate::submission::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 
 impl Call<'_> {
     pub(super) async fn submit_job(

@@ -6,7 +6,7 @@ use rmcp::model::{JsonObject, Tool, ToolAnnotations};
 use schemars::JsonSchema;
 use serde_json::Value;
 
-use crate::common::json_schema::{make_non_null, make_plain, merge};
+use crate::interface::json_schema::{make_non_null, make_plain, merge};
 
 /// Describes a tool with the arguments `A` and the result `R`.
 pub(super) fn tool<A: JsonSchema + 'static, R: JsonSchema + 'static>(

@@ -14,9 +14,9 @@ use tokio::time::{Sleep, sleep};
 
 use super::answer::{Answer, Recipient};
 use crate::api::JobReceiptAnswer;
-use crate::common::job_options;
-use crate::common::job_receipt;
-use crate::common::job_times::JobTimes;
+use crate::submission::job_options;
+use crate::submission::job_receipt;
+use crate::submission::job_times::JobTimes;
 
 /// A job as a client has sent it.
 pub(crate) struct Submission {

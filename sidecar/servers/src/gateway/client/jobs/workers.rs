@@ -20,8 +20,9 @@ use tidings::{Headers, Message, Session, Topic};
 use super::answer::{invalid, refusal};
 use super::silence::{SilenceWatch, Stage};
 use crate::api::JobErrorAnswer;
-use crate::common::{job_options, job_times};
 use crate::gateway::protocol::client_error::ClientError;
+use crate::submission::job_options;
+use crate::submission::job_times;
 
 /// The subject of a worker, before its slots and its pattern.
 pub(crate) const WORK_PREFIX: &str = "$TIDINGS.job.work.";

@@ -16,8 +16,8 @@ use tidings::gateway::BudgetShare;
 use tidings::streams::{StreamError, StreamId, StreamWriter};
 use tidings::{Session, Topic};
 
-use crate::common::stream_options::{self, WAIT_FOR_READER};
 use crate::gateway::protocol::op::SERVICE_PREFIX;
+use crate::message_options::stream_options::{self, WAIT_FOR_READER};
 
 /// The streams that a client writes, up to [`WRITTEN_MAX`]. One more is refused. They are aborted
 /// when the client disconnects.

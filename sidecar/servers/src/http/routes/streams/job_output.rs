@@ -11,13 +11,13 @@ use tidings::jobs::{JobError, JobFollowing, JobId, JobOutput};
 
 use super::response::{self, Item, MissedChunksEvent, Reader};
 use crate::api::{JobAnswer, NodeAnswer};
-use crate::common::route::Route;
 use crate::http::browsers;
 use crate::http::error::Error;
 use crate::http::extract::Path;
 use crate::http::route_table::RouteTable;
 use crate::http::routes::events::event;
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
 
 /// The output of an attempt begins. It replaces all output so far.
 #[derive(Serialize, JsonSchema)]

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::event_id::Position;
-use crate::common::characters::{is_continuation, is_text, whole_characters};
+use crate::characters::{is_continuation, is_text, whole_characters};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]

@@ -16,12 +16,12 @@ use tidings::streams::{FollowError, Followed, Following, StreamEnd, StreamId};
 use tidings::{Session, Topic};
 
 use super::response::{self, Item, MissedChunksEvent, Reader};
-use crate::common::route::Route;
 use crate::http::browsers;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::routes::events::event;
+use crate::interface::route::Route;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct FindQuery {

@@ -24,9 +24,8 @@ use tokio::time::timeout;
 
 use super::event_id::{END, EventId, Position};
 use super::pieces::{Format, Piece, Splitter};
-use crate::common::caller::Caller;
-use crate::common::long_requests::LongRequestSlot;
-use crate::common::route::{ErrorBody, Route};
+use crate::callers::caller::Caller;
+use crate::callers::long_requests::LongRequestSlot;
 use crate::gateway::Clients;
 use crate::http::browsers;
 use crate::http::error::Error;
@@ -34,6 +33,7 @@ use crate::http::extract::Query;
 use crate::http::routes::events::{self, HEARTBEAT, LAST_EVENT_ID, event};
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
+use crate::interface::route::{ErrorBody, Route};
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct ReadQuery {

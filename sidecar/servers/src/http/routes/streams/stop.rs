@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use tidings::streams::{FollowError, StreamId};
 use tidings::{Scope, Topic};
 
-use crate::common::caller::Caller;
-use crate::common::route::Route;
+use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
+use crate::interface::route::Route;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

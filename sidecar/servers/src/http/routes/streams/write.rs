@@ -20,15 +20,16 @@ use tidings::streams::{NamedStreamOptions, StreamError, StreamId, StreamWriter};
 use tidings::{Node, Scope, Topic};
 use tokio::time::timeout;
 
-use crate::common::caller::Caller;
-use crate::common::characters::whole_characters;
-use crate::common::route::Route;
-use crate::common::{stream_options, stream_uri};
+use crate::callers::caller::Caller;
+use crate::characters::whole_characters;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::server::{Connection, LongLivedResponse};
 use crate::http::state::HttpState;
+use crate::interface::route::Route;
+use crate::message_options::stream_options;
+use crate::message_options::stream_uri;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct WriteQuery {

@@ -13,7 +13,7 @@ use tidings::view::{Event, Joins, Watch, WatchFilter};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::api::{LiveNode, WatchAnswer};
-use crate::common::long_answers::LongAnswerPool;
+use crate::callers::long_answers::LongAnswerPool;
 
 /// A watch for one client: first a snapshot, then the changes.
 pub(crate) struct WatchFeed {

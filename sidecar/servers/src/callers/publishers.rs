@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use tidings::errors::OpenError;
 use tidings::{Scope, Session};
 
-use crate::common::caller::Caller;
+use crate::callers::caller::Caller;
 
 /// The sessions of callers that publish over HTTP, by request
 /// or by MCP tool. There is one for each identity and scope.
