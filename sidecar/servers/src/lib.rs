@@ -56,4 +56,5 @@ pub use otlp::{Attribute, Endpoint, ExportHeader, TracingConfig};
 pub use policy::PolicyNeed;
 pub use revocations::StoredRevocationsError;
 pub use sidecar::{Sidecar, SidecarError};
+pub use submission::job_options::{JOB_OPTIONS, JobOption};
 pub use tls::reload::ReloadError;

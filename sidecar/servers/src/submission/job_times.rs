@@ -71,7 +71,7 @@ impl JobTimes {
 
     /// Returns the headers without those that [`read`](Self::read) uses.
     pub(crate) fn remove_from(headers: &Headers) -> Headers {
-        without(headers, &[AFTER, AT, AT_TEXT, NAME, EVERY, CRON, ZONE])
+        without(headers, [AFTER, AT, AT_TEXT, NAME, EVERY, CRON, ZONE])
     }
 
     /// Fills the missing options from `fallback`.

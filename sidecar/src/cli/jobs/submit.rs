@@ -1,15 +1,15 @@
 //! Submits a job, and waits for its result.
 
 use anyhow::{Context, bail, ensure};
-use clap::{Args, value_parser};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use tidings::Message;
-use tidings::config::Time;
 use tidings::jobs::{JobId, JobOptions, JobState};
+use tidings_servers::JOB_OPTIONS;
 use tidings_servers::api::{JobAnswer, JobReceiptAnswer, JobRunsAnswer};
 
 use super::follow::follow;
 use super::requests::{ask_about_known_job, connect, request};
-use super::times::{TimeArgs, option};
+use super::times::TimeArgs;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::requests::Requests;
 use crate::cli::client::retry::RetryArgs;
@@ -20,7 +20,7 @@ use crate::cli::output;
 ///
 /// Standard error warns if the job is in memory only, or on fewer nodes than were asked for. If the
 /// command loses its connection, it submits the job again with the same key, there or at another
-/// node of the cluster.
+/// node of the cluster. Without --key, it uses a random one.
 #[derive(Debug, Args)]
 pub(crate) struct SubmitArgs {
     #[command(flatten)]
@@ -32,33 +32,8 @@ pub(crate) struct SubmitArgs {
     /// output. Standard error announces each new attempt. See `tidings job work --stream`
     #[arg(long, conflicts_with = "json")]
     follow: bool,
-    /// A text that makes a repeated submission harmless: while your job with this key is listed on
-    /// the topic, its id is printed and nothing is stored [default: a random one]
-    #[arg(long, value_name = "TEXT")]
-    key: Option<String>,
-    /// Run the topic's jobs that have this serial key one at a time, in the order of submission. A
-    /// job keeps its place through its delay and its retries
-    #[arg(long, value_name = "KEY", allow_negative_numbers = true, value_parser = parse_serial)]
-    serial: Option<String>,
-    /// The job whose program submits this one, for `tidings job list --parent`
-    #[arg(long, value_name = "ID")]
-    parent: Option<JobId>,
-    /// How many nodes store the job, 1 or 2 [default: 2]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=2))]
-    copies: Option<u16>,
-    /// After how many failed attempts the job stays failed, up to 1,000 [default: 5]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1_000))]
-    attempts: Option<u16>,
-    /// The wait after the first failure, up to a day; it doubles with each further one, up to 64
-    /// times this value [default: 1s]
-    #[arg(long, value_name = "TIME")]
-    backoff: Option<Time<0, DAY_MS>>,
-    /// How long the job waits for a worker before it expires, up to 30 days [default: no limit]
-    #[arg(long, value_name = "TIME")]
-    ttl: Option<Time<1, { 30 * DAY_MS }>>,
-    /// How long a worker may have the job without reporting progress, up to 30 days [default: no limit]
-    #[arg(long, value_name = "TIME")]
-    deadline: Option<Time<1, { 30 * DAY_MS }>>,
+    #[command(flatten)]
+    options: OptionFlags,
     #[command(flatten)]
     times: TimeArgs,
     /// Print the receipt as JSON, or with --wait the job that has ended
@@ -68,6 +43,50 @@ pub(crate) struct SubmitArgs {
     retry: RetryArgs,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// The header for each of the job's options whose flag is given.
+#[derive(Debug)]
+struct OptionFlags(Vec<Option<(&'static str, String)>>);
+
+impl Args for OptionFlags {
+    fn augment_args(command: Command) -> Command {
+        command.args(JOB_OPTIONS.iter().map(|option| {
+            let help = match option.default {
+                Some(default) => format!("{} [default: {default}]", option.description),
+                None => option.description.into(),
+            };
+            let flag = Arg::new(option.name)
+                .long(option.name)
+                .value_name(option.placeholder)
+                .help(help);
+            let check = |text: &str| {
+                (option.set)(&mut JobOptions::default(), text).map(|()| text.to_owned())
+            };
+            match option.header {
+                SERIAL => flag.allow_negative_numbers(true).value_parser(parse_serial),
+                _ => flag.value_parser(check),
+            }
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for OptionFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let headers = JOB_OPTIONS
+            .iter()
+            .map(|option| Some((option.header, matches.get_one(option.name).cloned()?)));
+        Ok(Self(headers.collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 /// Wait until a job has ended and print its result; fail unless it is done
@@ -95,19 +114,9 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
         !(times.is_schedule() && (args.wait || args.follow)),
         "a schedule never ends, so submit it without --wait and --follow"
     );
-    let options = [
-        option(KEY, args.key),
-        option(SERIAL, args.serial),
-        option("Tidings-Parent", args.parent),
-        option(COPIES, args.copies),
-        option("Tidings-Attempts", args.attempts),
-        option("Tidings-Backoff", args.backoff),
-        option("Tidings-TTL", args.ttl),
-        option("Tidings-Deadline", args.deadline),
-    ];
     let mut job = args
         .message
-        .read(&[&options[..], &times.headers()?].concat())?;
+        .read(&[&args.options.0[..], &times.headers()?].concat())?;
     let has_key = job.headers.get(KEY).is_some();
     // The name of a schedule already makes it safe to repeat.
     let is_key_new = !has_key && !times.is_schedule();
@@ -272,4 +281,3 @@ fn print_outcome(job: &JobAnswer, as_json: bool) -> anyhow::Result<()> {
 const KEY: &str = "Tidings-Key";
 const SERIAL: &str = "Tidings-Serial";
 const COPIES: &str = "Tidings-Copies";
-const DAY_MS: u64 = 86_400_000;

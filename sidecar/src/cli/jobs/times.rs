@@ -121,6 +121,6 @@ impl TimeArgs {
 }
 
 /// Returns the header for a flag that is set.
-pub(super) fn option(header: &str, value: Option<impl ToString>) -> Option<(&str, String)> {
+fn option(header: &str, value: Option<impl ToString>) -> Option<(&str, String)> {
     value.map(|value| (header, value.to_string()))
 }

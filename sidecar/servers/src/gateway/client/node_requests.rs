@@ -291,7 +291,7 @@ impl Client {
         let (code, reason) = match Topic::parse(topic).map(|topic| self.session.kept(&topic)) {
             Ok(Ok(Some(kept))) => {
                 // A publisher must not make its message pass for a refusal.
-                let headers = job_options::without(&kept.headers, &["Tidings-Refused"])
+                let headers = job_options::without(&kept.headers, ["Tidings-Refused"])
                     .with_sender(kept.sender());
                 self.answer_directly(
                     &Message::new(reply_to, kept.payload.clone()).with_headers(headers),

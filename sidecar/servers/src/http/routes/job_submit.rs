@@ -7,9 +7,9 @@ use axum::http::header::LOCATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
-use tidings::config::{Count, Time};
+use serde_json::Map;
 use tidings::jobs::JobOptions;
 use tidings::{Message, Scope, Topic};
 
@@ -23,10 +23,9 @@ use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
-use crate::interface::route::Route;
+use crate::interface::route::{Field, Route};
 use crate::operations::jobs::RequestWait;
-use crate::submission::job_options;
-use crate::submission::job_options::{Lifetime, widen};
+use crate::submission::job_options::{self, JOB_OPTIONS};
 use crate::submission::job_receipt;
 use crate::submission::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 
@@ -44,25 +43,6 @@ struct SubmitQuery {
     scope: Option<Scope>,
     /// Waits this long, up to 10 min, for the job to end. The request then counts as long-lived.
     wait: Option<RequestWait>,
-    /// Makes a repeated submission harmless: the same key on the same topic from the same identity names
-    /// the first job.
-    key: Option<String>,
-    /// Jobs with the same topic and serial key run one at a time, in the order of their submission.
-    serial: Option<String>,
-    /// The id of the job whose worker submits this one. Any other text is ignored.
-    parent: Option<String>,
-    /// The number of nodes that store the job.
-    #[schemars(extend("default" = 2))]
-    copies: Option<Count<1, 2>>,
-    /// The number of failed attempts after which the job stays failed.
-    #[schemars(extend("default" = 5))]
-    attempts: Option<Count<1, 1_000>>,
-    /// The wait after the first failure, which doubles with each further one. Defaults to 1 s.
-    backoff: Option<Time<0, DAY_MS>>,
-    /// How long the job waits for a worker. Defaults to no limit.
-    ttl: Option<Lifetime>,
-    /// How long a worker may have the job without reporting progress. Defaults to no limit.
-    deadline: Option<Lifetime>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -76,7 +56,7 @@ struct SubmitAnswer {
 }
 
 pub(super) fn add_routes(table: &mut RouteTable) {
-    let route = Route::new(
+    let mut route = Route::new(
         "POST /v1/topics/{topic}/jobs",
         "jobs",
         "submitJob",
@@ -88,20 +68,6 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .query::<SubmitQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
-    .parameter::<String>("Tidings-Key", "Like `key`, which takes precedence.")
-    .parameter::<String>("Tidings-Parent", "Like `parent`, which takes precedence.")
-    .parameter::<String>("Tidings-Serial", "Like `serial`, which takes precedence.")
-    .parameter::<Count<1, 2>>("Tidings-Copies", "Like `copies`, which takes precedence.")
-    .parameter::<Count<1, 1_000>>(
-        "Tidings-Attempts",
-        "Like `attempts`, which takes precedence.",
-    )
-    .parameter::<Time<0, DAY_MS>>("Tidings-Backoff", "Like `backoff`, which takes precedence.")
-    .parameter::<Lifetime>("Tidings-TTL", "Like `ttl`, which takes precedence.")
-    .parameter::<Lifetime>(
-        "Tidings-Deadline",
-        "Like `deadline`, which takes precedence.",
-    )
     .takes_bytes("The payload, as any bytes. The node accepts every content type.")
     .answers(
         200,
@@ -130,6 +96,14 @@ pub(super) fn add_routes(table: &mut RouteTable) {
          nevertheless, so repeat the request only with a key.",
     )
     .refuses(507, "The node's job store or its disk is full.");
+    route.queries.push(options_query);
+    route
+        .parameters
+        .extend(JOB_OPTIONS.iter().map(|option| Field {
+            name: option.header,
+            description: "Like the query parameter of the same name, which takes precedence.",
+            schema: option.schema,
+        }));
     let timed = Route {
         path: "/v1/topics/{topic}/jobs/schedule",
         id: "scheduleJob",
@@ -162,19 +136,14 @@ async fn submit(
     (Extension(connection), Extension(start)): (Extension<Arc<Connection>>, Extension<Start>),
     caller: Caller,
     Path(topic): Path<Topic>,
-    (Query(query), Query(times)): (Query<SubmitQuery>, Query<JobTimes>),
+    (Query(query), Query(times), Query(pairs)): (Query<SubmitQuery>, Query<JobTimes>, Query<Pairs>),
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Error> {
     check_unreserved(&topic)?;
     let mut headers = message_headers(&headers).map_err(Error::bad_request)?;
     let mut options = job_options::read(&headers).map_err(Error::bad_request)?;
-    options = query.replacing(options);
-    options.serial = query.serial.or(options.serial);
-    options.parent = query
-        .parent
-        .and_then(|id| id.parse().ok())
-        .or(options.parent);
+    apply_query(&mut options, &pairs).map_err(Error::bad_request)?;
     if matches!(start, Start::Serial) && options.serial.is_none() {
         let problem = "a serial job needs `?serial=` or the header Tidings-Serial";
         return Err(Error::bad_request(problem));
@@ -228,19 +197,27 @@ async fn submit(
     Ok((status, [(LOCATION, location)], Json(answer)).into_response())
 }
 
-impl SubmitQuery {
-    /// Returns the options of the query, and those of the headers where the query has none.
-    fn replacing(&self, of_headers: JobOptions) -> JobOptions {
-        JobOptions {
-            key: self.key.clone().or(of_headers.key),
-            copies: self.copies.unwrap_or(of_headers.copies),
-            attempts: self.attempts.unwrap_or(of_headers.attempts),
-            backoff: self.backoff.unwrap_or(of_headers.backoff),
-            ttl: self.ttl.map_or(of_headers.ttl, widen),
-            deadline: self.deadline.or(of_headers.deadline),
-            ..of_headers
+/// The names and values of a query.
+type Pairs = Vec<(String, String)>;
+
+fn apply_query(options: &mut JobOptions, pairs: &Pairs) -> Result<(), String> {
+    for option in JOB_OPTIONS {
+        let mut given = pairs.iter().filter(|(name, _)| name == option.name);
+        match (given.next(), given.next()) {
+            (None, _) => {}
+            (Some((name, text)), None) => option.apply(options, name, text)?,
+            (Some((name, _)), Some(_)) => return Err(format!("duplicate field `{name}`")),
         }
     }
+    Ok(())
 }
 
-const DAY_MS: u64 = 86_400_000;
+fn options_query(generator: &mut SchemaGenerator) -> Schema {
+    let mut properties = Map::new();
+    for option in JOB_OPTIONS {
+        let mut schema = (option.schema)(generator);
+        schema.insert("description".into(), option.sentences().into());
+        properties.insert(option.name.into(), schema.into());
+    }
+    json_schema!({ "type": "object", "properties": properties })
+}

@@ -1,15 +1,24 @@
 //! The arguments of the tools for jobs. Models see the comments on the fields as descriptions in the
 //! tools' schemas.
 
-use schemars::JsonSchema;
+use std::sync::LazyLock;
+
+use rmcp::model::JsonObject;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
-use tidings::jobs::JobId;
+use serde_json::Value;
+use tidings::jobs::{JobId, JobOptions};
 
 use super::arguments::{any_value, payload, wait_seconds};
+use super::parsing::parse_arguments;
+use super::tool_error::ToolError;
 use crate::api::message::{Encoding, Header};
+use crate::operations::definition::parameters;
+use crate::submission::job_options::JOB_OPTIONS;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(transform = add_job_options)]
 pub(crate) struct SubmitJobArguments {
     /// The job's topic, such as `render.video`, or the recipient's mail topic, such as `mail.planner`.
     pub(crate) topic: String,
@@ -23,23 +32,10 @@ pub(crate) struct SubmitJobArguments {
     /// Headers to send along.
     #[serde(default)]
     pub(crate) headers: Vec<Header>,
-    /// A unique text of your choice. If you submit again with the same key and topic, for example
-    /// after a failed call, you get the first job and not a second one.
-    pub(crate) key: Option<String>,
-    /// Jobs with the same topic and the same text here, such as the id of a conversation, run one at a
-    /// time and in order.
-    pub(crate) serial: Option<String>,
     /// How long to wait for the result. Many hosts give up a call after 60 seconds.
     #[serde(default)]
     #[schemars(range(min = 0, max = 240))]
     pub(crate) wait_seconds: u64,
-    /// The number of failed attempts after which the job stays failed. Default 5.
-    #[schemars(range(min = 1, max = 1000))]
-    pub(crate) attempts: Option<u64>,
-    /// How long the job waits for a worker before it expires, at most 30 days. Default no limit.
-    pub(crate) ttl_seconds: Option<u64>,
-    /// How long a worker may have the job without reporting progress. Default no limit.
-    pub(crate) deadline_seconds: Option<u64>,
     /// Delays the job by this many seconds.
     pub(crate) after_seconds: Option<u64>,
     /// Delays the job until this time, such as `2030-01-31T08:00:00Z`, `tomorrow 9:00` or `friday 17:00`.
@@ -54,6 +50,61 @@ pub(crate) struct SubmitJobArguments {
     pub(crate) zone: Option<String>,
     /// The scope of the topic, if it is not your own.
     pub(crate) scope: Option<String>,
+}
+
+fn add_job_options(tool: &mut Schema) {
+    let Some(Value::Object(properties)) = tool.get_mut("properties") else {
+        return;
+    };
+    for option in JOB_OPTIONS {
+        let Some(name) = option.argument else {
+            continue;
+        };
+        let make = if is_in_seconds(name) {
+            u64::json_schema
+        } else {
+            option.schema
+        };
+        let mut schema = make(&mut SchemaGenerator::default());
+        schema.insert("description".into(), option.sentences().into());
+        properties.insert(name.into(), schema.into());
+    }
+}
+
+impl SubmitJobArguments {
+    /// Parses the arguments, and the options of the job among them.
+    pub(crate) fn parse(mut given: JsonObject) -> Result<(Self, JobOptions), ToolError> {
+        static KNOWN: LazyLock<JsonObject> = LazyLock::new(parameters::<SubmitJobArguments>);
+        // Serde's error would not list the options.
+        if let Some(name) = given.keys().find(|name| !KNOWN.contains_key(*name)) {
+            let known: Vec<_> = KNOWN.keys().map(String::as_str).collect();
+            return Err(ToolError(format!(
+                "unknown field `{name}`, expected one of {}",
+                known.join(", ")
+            )));
+        }
+        let mut options = JobOptions::default();
+        for option in JOB_OPTIONS {
+            let Some(name) = option.argument else {
+                continue;
+            };
+            let text = match given.remove(name) {
+                // Some models fill in every argument.
+                None | Some(Value::Null) => continue,
+                Some(Value::String(text)) if text.is_empty() => continue,
+                Some(Value::String(text)) => text,
+                Some(Value::Number(number)) if is_in_seconds(name) => format!("{number}s"),
+                Some(Value::Number(number)) => number.to_string(),
+                Some(_) => return Err(ToolError::argument(name, "give a text or a number")),
+            };
+            (option.set)(&mut options, &text).map_err(|error| ToolError::argument(name, error))?;
+        }
+        Ok((parse_arguments(given)?, options))
+    }
+}
+
+fn is_in_seconds(argument: &str) -> bool {
+    argument.ends_with("_seconds")
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]

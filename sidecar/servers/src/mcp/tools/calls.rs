@@ -77,7 +77,7 @@ impl Call<'_> {
             "get" => to_value(self.get(parse_arguments(given)?)?),
             "claim" => to_value(self.claim(parse_arguments(given)?).await?),
             "release" => to_value(self.release(parse_arguments(given)?).await?),
-            "submit_job" => to_value(self.submit_job(parse_arguments(given)?).await?),
+            "submit_job" => to_value(self.submit_job(given).await?),
             "take_job" => to_value(self.take_job(parse_arguments(given)?).await?),
             "report_job" => to_value(self.report_job(parse_arguments(given)?).await?),
             "get_job" => to_value(self.get_job(parse_arguments(given)?).await?),

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use tidings::config::Count;
+use rmcp::model::JsonObject;
 use tidings::jobs::{Due, JobOptions, JobState};
 use tidings::{Pattern, Scope};
 use tokio::time::{Instant, sleep};
@@ -21,17 +21,12 @@ use crate::mcp::inbox::taken_jobs::{Pickup, WAIT_MIN};
 use crate::mcp::shared::FoundInbox;
 use crate::operations::definition::Request;
 use crate::operations::jobs::{GetJob, RequestWait};
-use crate::submission::job_options::widen;
 use crate::submission::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 
 impl Call<'_> {
-    pub(super) async fn submit_job(
-        &self,
-        mut given: SubmitJobArguments,
-    ) -> Result<SubmitJobResult, ToolError> {
+    pub(super) async fn submit_job(&self, given: JsonObject) -> Result<SubmitJobResult, ToolError> {
+        let (mut given, mut options) = SubmitJobArguments::parse(given)?;
         self.continue_trace(&mut given.headers);
-        let mut options = options(&given)?;
-        options.serial = given.serial.take().filter(|key| !key.is_empty());
         set_times(&mut options, &given, self.shared.node.unix_time())?;
         let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
         let scope = self.publish_scope(given.scope)?;
@@ -267,20 +262,6 @@ impl FoundInbox<'_> {
             }
         }
     }
-}
-
-fn options(given: &SubmitJobArguments) -> Result<JobOptions, ToolError> {
-    let default = JobOptions::default();
-    let attempts: Option<Count<1, 1_000>> = convert("attempts", given.attempts)?;
-    let ttl = convert("ttl_seconds", given.ttl_seconds.map(Duration::from_secs))?;
-    let deadline = given.deadline_seconds.map(Duration::from_secs);
-    Ok(JobOptions {
-        key: given.key.clone(),
-        attempts: attempts.unwrap_or(default.attempts),
-        ttl: ttl.map_or(default.ttl, widen),
-        deadline: convert("deadline_seconds", deadline)?,
-        ..default
-    })
 }
 
 /// Sets the due time and the schedule. Empty texts and zeros count as missing, because some models

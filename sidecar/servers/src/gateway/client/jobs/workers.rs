@@ -428,7 +428,7 @@ fn as_message(job: &mut Job) -> Message {
     let headers = headers.with_sender(message.sender());
     let headers = job_options::without(
         &headers,
-        &[JOB, ATTEMPT, REDELIVERED, STOP_TIMEOUT, RESUMABLE],
+        [JOB, ATTEMPT, REDELIVERED, STOP_TIMEOUT, RESUMABLE],
     )
     .with(JOB, &job.id().to_string())
     .and_then(|headers| headers.with(ATTEMPT, &job.attempt().to_string()))
