@@ -24,7 +24,7 @@ use tracing::warn;
 pub use self::capacity::Capacity;
 use self::capacity::Fill;
 pub use self::owner::Owner;
-pub use self::resource::Resource;
+pub use self::resource::{ExplainedResource, Resource};
 pub use self::shortage::Shortage;
 use crate::recent::RecentCases;
 
@@ -128,7 +128,12 @@ impl Accounts {
 
     /// Shows the operator that the node has refused something for lack of this resource.
     #[cold]
-    pub fn report_shortage(&self, resource: Resource) {
+    pub fn report_shortage(&self, resource: impl Into<ExplainedResource>) {
+        let ExplainedResource {
+            resource,
+            things,
+            remedy,
+        } = resource.into();
         // Report at most once a second, because finding the largest holder reads all accounts.
         if self.shortages.has_within(&resource, Duration::from_secs(1)) {
             return;
@@ -136,6 +141,8 @@ impl Accounts {
         let shortage = Shortage {
             resource,
             largest: self.largest_holder(resource),
+            things,
+            remedy,
         };
         if let Some(shortage) = self.shortages.record(resource, shortage) {
             warn!(
@@ -205,17 +212,19 @@ impl Account {
     /// When it may not. Unless its own limit is the cause, that is [reported](Accounts::report_shortage).
     pub fn check(
         &self,
-        resource: Resource,
+        resource: impl Into<ExplainedResource>,
         amount: usize,
         capacity: Capacity,
     ) -> Result<(), Refusal> {
+        let explained = resource.into();
+        let resource = explained.resource;
         if self.held(resource).saturating_add(amount) > capacity.for_account {
             return Err(Refusal::OwnLimit);
         }
         if amount <= self.room(resource, capacity) {
             return Ok(());
         }
-        self.accounts.report_shortage(resource);
+        self.accounts.report_shortage(explained);
         Err(
             match amount <= capacity.free(self.accounts.held(resource)) {
                 true => Refusal::KeptForOthers,
@@ -230,10 +239,12 @@ impl Account {
     /// As [`check`](Self::check).
     pub fn charge(
         self: &Arc<Self>,
-        resource: Resource,
+        resource: impl Into<ExplainedResource>,
         amount: usize,
         capacity: Capacity,
     ) -> Result<Charge, Refusal> {
+        let explained = resource.into();
+        let resource = explained.resource;
         let mut last_alone = self.accounts.pools[resource as usize].last_alone.lock();
         if self.accounts.count() == 1 {
             *last_alone = Arc::downgrade(self);
@@ -242,7 +253,7 @@ impl Account {
             .upgrade()
             .filter(|account| !Arc::ptr_eq(account, self));
         let capacity = capacity.after_lending(borrower.map_or(0, |account| account.held(resource)));
-        self.check(resource, amount, capacity)?;
+        self.check(explained, amount, capacity)?;
         Ok(self.charge_unchecked(resource, amount))
     }
 

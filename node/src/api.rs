@@ -205,7 +205,7 @@ pub mod kept {
 ///
 /// Start at [`Node::stats`], [`Node::links`] and [`Node::trace`].
 pub mod monitoring {
-    pub use tidings_bounds::accounts::{Accounts, Owner, Resource, Shortage};
+    pub use tidings_bounds::accounts::{Accounts, ExplainedResource, Owner, Resource, Shortage};
     pub use tidings_membership::{Fault as GossipFault, Limit as MembershipLimit, ReachedLimit};
     pub use tidings_transport::{
         Carried, Checkup, Diagnosis, LinkInfo, LinkNumber, LinkPath, LinkUp, MissingLink,

@@ -40,7 +40,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidings_bounds::RecentCases;
-use tidings_bounds::accounts::{Account, Accounts, Capacity, Charge, Owner, Refusal, Resource};
+use tidings_bounds::accounts::{
+    Account, Accounts, Capacity, Charge, ExplainedResource, Owner, Refusal, Resource,
+};
 use tidings_identity::SignedPolicy;
 use tidings_membership::{
     AgentName, MemberId, MemberIds, Membership, MembershipQuota, Metadata, Pattern, QueueGroup,
@@ -343,7 +345,7 @@ impl Sessions {
         let max = self.limits.sessions_max.get();
         let own_max = access.sessions_max().unwrap_or(usize::MAX);
         let charge = account.charge(
-            Resource::Sessions,
+            SESSIONS,
             1,
             Capacity::of(max).elastic().for_account(own_max),
         );
@@ -414,3 +416,8 @@ impl Observer {
 
 /// The number of memberships that are ended in one step, which takes some hundred microseconds.
 const ENDED_AT_ONCE_MAX: usize = 256;
+
+const SESSIONS: ExplainedResource = Resource::Sessions.explained(
+    "further sessions",
+    "raise limits.sessions_max, or set sessions_max in roles",
+);

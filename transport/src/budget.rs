@@ -66,7 +66,12 @@ impl Budget {
         let free = self.free(holding);
         let is_admitted = bytes <= free && holding <= free;
         if !is_admitted {
-            self.account.accounts().report_shortage(WaitingBytes);
+            self.account
+                .accounts()
+                .report_shortage(WaitingBytes.explained(
+                    "messages that wait for their readers",
+                    "raise limits.waiting_bytes_max, or find the clients that do not read",
+                ));
         }
         is_admitted
     }

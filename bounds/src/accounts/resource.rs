@@ -1,4 +1,4 @@
-//! The limited resources of a node, and the texts that describe them to an operator.
+//! The limited resources of a node. The feature that limits one also explains its shortage.
 
 /// A limited resource that a node holds on behalf of its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,99 +70,49 @@ impl Resource {
 
     /// Returns the name that metrics use.
     pub const fn name(self) -> &'static str {
-        self.words().0
+        match self {
+            Self::WaitingBytes => "waiting_bytes",
+            Self::Sessions => "sessions",
+            Self::Connections => "connections",
+            Self::Memberships => "memberships",
+            Self::Claims => "claims",
+            Self::AssuredMessages => "assured_messages",
+            Self::KeptMessages => "kept_messages",
+            Self::KeptBytes => "kept_bytes",
+            Self::Streams => "streams",
+            Self::StreamNames => "stream_names",
+            Self::Reads => "reads",
+            Self::RemoteReads => "remote_reads",
+            Self::Workers => "workers",
+            Self::Submissions => "submissions",
+            Self::Jobs => "jobs",
+            Self::JobBytes => "job_bytes",
+            Self::SerialKeys => "serial_keys",
+            Self::LongRequests => "long_requests",
+            Self::Inboxes => "inboxes",
+        }
     }
 
-    /// Returns the name, the things for which there was no room, and the remedy.
-    pub(super) const fn words(self) -> (&'static str, &'static str, &'static str) {
-        match self {
-            Self::WaitingBytes => (
-                "waiting_bytes",
-                "messages that wait for their readers",
-                "raise limits.waiting_bytes_max, or find the clients that do not read",
-            ),
-            Self::Sessions => (
-                "sessions",
-                "further sessions",
-                "raise limits.sessions_max, or set sessions_max in roles",
-            ),
-            Self::Connections => (
-                "connections",
-                "further connections",
-                "raise limits.sessions_max or the limit of open files",
-            ),
-            Self::Memberships => (
-                "memberships",
-                "further subscriptions and claims",
-                "raise gossip.memberships_bytes_max, or move clients to other nodes",
-            ),
-            Self::Claims => ("claims", "further claims", "release claims"),
-            Self::AssuredMessages => (
-                "assured_messages",
-                "further assured messages",
-                "acknowledge messages sooner, or use shorter timeouts",
-            ),
-            Self::KeptMessages => (
-                "kept_messages",
-                "further kept messages",
-                "clear some, or let them expire sooner",
-            ),
-            Self::KeptBytes => (
-                "kept_bytes",
-                "the bytes of further kept messages",
-                "clear some, or let them expire sooner",
-            ),
-            Self::Streams => (
-                "streams",
-                "further streams",
-                "raise limits.streams_max, or end streams",
-            ),
-            Self::StreamNames => (
-                "stream_names",
-                "further named streams",
-                "raise limits.streams_max, or end streams",
-            ),
-            Self::Reads => ("reads", "further readers of streams", "close readers"),
-            Self::RemoteReads => (
-                "remote_reads",
-                "further readers of other nodes' streams",
-                "move readers to other nodes",
-            ),
-            Self::Workers => (
-                "workers",
-                "further workers",
-                "use fewer workers with more slots, or move workers to other nodes",
-            ),
-            Self::Submissions => (
-                "submissions",
-                "further submissions of jobs",
-                "submit jobs more slowly",
-            ),
-            Self::Jobs => (
-                "jobs",
-                "further jobs",
-                "raise jobs.count_max or jobs.topics_max, or let workers finish some",
-            ),
-            Self::JobBytes => (
-                "job_bytes",
-                "the bytes of further jobs",
-                "raise jobs.bytes_max (jobs.memory_bytes_max without a data directory), or let workers finish some",
-            ),
-            Self::SerialKeys => (
-                "serial_keys",
-                "further serial keys",
-                "let workers finish serial jobs, or cancel some",
-            ),
-            Self::LongRequests => (
-                "long_requests",
-                "further HTTP requests that watch or wait",
-                "raise http_connections_max",
-            ),
-            Self::Inboxes => (
-                "inboxes",
-                "further MCP inboxes",
-                "raise mcp.inboxes_max, or lower mcp.inbox_expiry",
-            ),
+    /// Adds the words for a shortage: the things for which there was no room, and what an operator can do.
+    pub const fn explained(self, things: &'static str, remedy: &'static str) -> ExplainedResource {
+        ExplainedResource {
+            resource: self,
+            things,
+            remedy,
         }
+    }
+}
+
+/// A resource, with the words in which its feature explains a [shortage](super::Shortage).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExplainedResource {
+    pub(super) resource: Resource,
+    pub(super) things: &'static str,
+    pub(super) remedy: &'static str,
+}
+
+impl From<Resource> for ExplainedResource {
+    fn from(resource: Resource) -> Self {
+        resource.explained(resource.name(), "move clients to other nodes")
     }
 }

@@ -11,6 +11,8 @@ pub struct Shortage {
     pub resource: Resource,
     /// The owner that held the most of it, and that amount. None if no account of this node held any.
     pub largest: Option<(Owner, usize)>,
+    pub(super) things: &'static str,
+    pub(super) remedy: &'static str,
 }
 
 impl Shortage {
@@ -21,7 +23,7 @@ impl Shortage {
 
     /// Says what has happened, and who holds the most.
     pub fn problem(&self) -> String {
-        let problem = format!("this node has had no room for {}", self.resource.words().1);
+        let problem = format!("this node has had no room for {}", self.things);
         match &self.largest {
             Some((owner, amount)) => format!("{problem}, and {owner} holds the most ({amount})"),
             None => problem,
@@ -30,6 +32,6 @@ impl Shortage {
 
     /// Says what to do.
     pub fn remedy(&self) -> &'static str {
-        self.resource.words().2
+        self.remedy
     }
 }

@@ -1,4 +1,5 @@
 use serde::{Deserialize, Serialize};
+use tidings_bounds::accounts::{ExplainedResource, Resource};
 use tidings_bounds::{Count, Time};
 use tidings_membership::{METADATA_BYTES_MAX, TOPIC_BYTES_MAX};
 
@@ -101,3 +102,8 @@ impl Default for Limits {
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 /// The bytes of a frame besides payload and headers: topic and reply topic, queue groups, scope, lengths.
 pub(crate) const ENVELOPE_BYTES_MAX: usize = 2 * TOPIC_BYTES_MAX + QUEUES_BYTES_MAX + 1024;
+
+pub(crate) const MEMBERSHIPS: ExplainedResource = Resource::Memberships.explained(
+    "further subscriptions and claims",
+    "raise gossip.memberships_bytes_max, or move clients to other nodes",
+);

@@ -258,34 +258,36 @@ fn charge(
         .filter(|old| !old.life.is_over(now));
     let limits = [
         (
-            Resource::KeptMessages,
+            (Resource::KeptMessages, "further kept messages"),
             KEPT_MAX,
             1,
             usize::from(old.is_some()),
         ),
         (
-            Resource::KeptBytes,
+            (Resource::KeptBytes, "the bytes of further kept messages"),
             KEPT_BYTES_MAX,
             value.bytes(),
             old.map_or(0, Value::bytes),
         ),
     ];
-    let charges =
-        limits
-            .into_iter()
-            .enumerate()
-            .map(|(index, (resource, max, amount, replaced))| {
-                let growth = amount.saturating_sub(replaced);
-                let capacity = |now| Capacity::of(max).with_used(map.fill(now)[index]);
-                // Expired values do not count against the limit. Excluding them is slow, so do that
-                // only if the limit seems to be reached.
-                if growth > account.room(resource, capacity(None)) {
-                    account
-                        .check(resource, growth, capacity(Some(now)))
-                        .map_err(|_| KeepError::Full)?;
-                }
-                Ok(account.charge_unchecked(resource, amount))
-            });
+    let charges = limits.into_iter().enumerate().map(
+        |(index, ((resource, things), max, amount, replaced))| {
+            let growth = amount.saturating_sub(replaced);
+            let capacity = |now| Capacity::of(max).with_used(map.fill(now)[index]);
+            // Expired values do not count against the limit. Excluding them is slow, so do that
+            // only if the limit seems to be reached.
+            if growth > account.room(resource, capacity(None)) {
+                account
+                    .check(
+                        resource.explained(things, "clear some, or let them expire sooner"),
+                        growth,
+                        capacity(Some(now)),
+                    )
+                    .map_err(|_| KeepError::Full)?;
+            }
+            Ok(account.charge_unchecked(resource, amount))
+        },
+    );
     charges.collect()
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-use tidings_bounds::accounts::{Capacity, Resource};
+use tidings_bounds::accounts::{Capacity, ExplainedResource, Resource};
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Pattern};
 
@@ -111,9 +111,7 @@ impl SessionState {
     ) -> Result<Assured, BroadcastError> {
         let own_max = self.access.pending_max();
         let capacity = Capacity::of(RECORDS_MAX).for_account(own_max);
-        let charge = self
-            .account()
-            .charge(Resource::AssuredMessages, 1, capacity);
+        let charge = self.account().charge(ASSURED_MESSAGES, 1, capacity);
         let charge = charge.map_err(|_| BroadcastError::TooManyAssured {
             max: own_max.min(RECORDS_MAX),
         })?;
@@ -399,3 +397,8 @@ impl SessionState {
         dispatch.receipt
     }
 }
+
+const ASSURED_MESSAGES: ExplainedResource = Resource::AssuredMessages.explained(
+    "further assured messages",
+    "acknowledge messages sooner, or use shorter timeouts",
+);

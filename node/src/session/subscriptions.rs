@@ -20,6 +20,7 @@ use super::{
 };
 use crate::core::access::permissions::Denied;
 use crate::core::access::user::SESSIONS_DEFAULT;
+use crate::core::limits::MEMBERSHIPS;
 use crate::core::mailbox::Subscriber;
 use crate::core::message::Message;
 use crate::core::routing::inbox_locations::is_private;
@@ -355,9 +356,7 @@ impl SessionState {
             let queue = queue.cloned();
             let subscription = Subscription { pattern, queue };
             if let Err(error) = joined {
-                self.account()
-                    .accounts()
-                    .report_shortage(Resource::Memberships);
+                self.account().accounts().report_shortage(MEMBERSHIPS);
                 refused.push((subscription, member));
                 errors.insert(member, error);
                 continue;
@@ -449,7 +448,7 @@ impl SessionState {
     /// of bytes that this account may still take.
     fn check_room(&self, bytes: usize) -> Result<(), usize> {
         let (account, capacity) = (self.account(), self.node.membership.capacity());
-        match account.check(Resource::Memberships, bytes, capacity) {
+        match account.check(MEMBERSHIPS, bytes, capacity) {
             Err(Refusal::KeptForOthers) => Err(account.room(Resource::Memberships, capacity)),
             // Membership knows the exact size, and refuses what does not fit.
             _ => Ok(()),

@@ -54,7 +54,6 @@ use protocol::output::Output;
 use protocol::reply;
 use tidings::Node;
 use tidings::identity::Validity;
-use tidings::monitoring::Resource;
 use transport::peer::Peer;
 use transport::tls::Tls;
 pub use transport::tls::TlsError;
@@ -264,7 +263,7 @@ impl Gateway {
             loop {
                 let (stream, peer, slot) = acceptor.next().await;
                 if slot.is_none() {
-                    accounts.report_shortage(Resource::Connections);
+                    accounts.report_shortage(admission::CONNECTIONS);
                 }
                 serve(stream, peer, slot);
             }

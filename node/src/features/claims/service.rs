@@ -24,6 +24,7 @@ use super::ticket::{Name, Terms, Ticket};
 use super::wait::ClaimWait;
 use super::wire::{ClaimQuery, ReleaseQuery, ReleaseReply, Run};
 use crate::core::clock::Clock;
+use crate::core::limits::MEMBERSHIPS;
 use crate::core::routing::inbox_locations::is_inbox;
 use crate::features::quorum::lessees::Work;
 use crate::features::quorum::participant::Legacy;
@@ -156,7 +157,7 @@ impl Claims {
                     .join_within(share, &name.scope, &line, key.1, &profile)
             {
                 state.arbiter.release(key);
-                account.accounts().report_shortage(Resource::Memberships);
+                account.accounts().report_shortage(MEMBERSHIPS);
                 return Err(ClaimError::Full(error.to_string()));
             }
             let bytes = MembershipQuota::bytes_of(&name.scope, &line, &profile);

@@ -23,6 +23,12 @@ mod outcomes;
 mod outputs;
 mod pauses;
 mod slots;
+
+const WORKERS: ExplainedResource = Resource::Workers.explained(
+    "further workers",
+    "use fewer workers with more slots, or move workers to other nodes",
+);
+
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_bounds::accounts::{Account, Capacity, Resource};
+use tidings_bounds::accounts::{Account, Capacity, ExplainedResource, Resource};
 use tidings_identity::NodeId;
 use tidings_membership::Topic;
 use tokio::sync::SetOnce;
@@ -153,7 +159,7 @@ impl LocalWorkers {
                 max: OF_SESSION_MAX,
             });
         }
-        let charge = account.charge(Resource::Workers, 1, Capacity::of(WORKERS_MAX));
+        let charge = account.charge(WORKERS, 1, Capacity::of(WORKERS_MAX));
         let charge = charge.map_err(|_| JobError::TooManyWorkers { max: WORKERS_MAX })?;
         self.last_number += 1;
         match self.churn.must_wait(session) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_bounds::Count;
-use tidings_bounds::accounts::{Account, Capacity, Resource};
+use tidings_bounds::accounts::{Account, Capacity, ExplainedResource, Resource};
 use tidings_membership::{AgentName, MemberId, Membership, Scope};
 use tidings_transport::Transport;
 use tokio::time::{Instant, sleep, timeout};
@@ -126,7 +126,7 @@ impl Naming {
     ) -> Result<(NameClaim, u64), StreamError> {
         let max = self.local.streams_max;
         let charge = account
-            .charge(Resource::StreamNames, 1, Capacity::of(max))
+            .charge(STREAM_NAMES, 1, Capacity::of(max))
             .map_err(|_| StreamError::TooMany { max })?;
         let options = ClaimOptions {
             ttl: self.ttl,
@@ -213,3 +213,8 @@ impl Naming {
         StopReply { was_open }
     }
 }
+
+const STREAM_NAMES: ExplainedResource = Resource::StreamNames.explained(
+    "further named streams",
+    "raise limits.streams_max, or end streams",
+);

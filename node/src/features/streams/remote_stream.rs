@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_bounds::accounts::{Account, Capacity, Charge, Resource};
+use tidings_bounds::accounts::{Account, Capacity, Charge, ExplainedResource, Resource};
 use tidings_membership::View;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -41,7 +41,7 @@ impl RemoteStream {
         views: watch::Receiver<Arc<View>>,
         account: &Arc<Account>,
     ) -> Result<Self, FollowError> {
-        let charge = account.charge(Resource::RemoteReads, 1, Capacity::of(READERS_MAX));
+        let charge = account.charge(REMOTE_READS, 1, Capacity::of(READERS_MAX));
         Ok(Self {
             feeds: Arc::clone(feeds),
             feed: None,
@@ -177,3 +177,8 @@ fn aborted(read: &Read<'_>) -> StreamSlice {
 
 /// How long an unknown node is waited for. A node that has just started knows no other yet.
 const UNKNOWN_MAX: Duration = Duration::from_secs(2);
+
+const REMOTE_READS: ExplainedResource = Resource::RemoteReads.explained(
+    "further readers of other nodes' streams",
+    "move readers to other nodes",
+);

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use tidings_bounds::accounts::{Capacity, Charge, Resource};
+use tidings_bounds::accounts::{Capacity, Charge, ExplainedResource, Resource};
 use tidings_membership::Topic;
 use tokio::time::{Instant, timeout_at};
 
@@ -284,9 +284,7 @@ impl Drop for StreamWriter {
 
 fn charge(session: &dyn StreamSession) -> Result<Charge, StreamError> {
     let max = session.streams().streams_max;
-    let charge = session
-        .account()
-        .charge(Resource::Streams, 1, Capacity::of(max));
+    let charge = session.account().charge(STREAMS, 1, Capacity::of(max));
     charge.map_err(|_| StreamError::TooMany { max })
 }
 
@@ -304,6 +302,11 @@ fn first_chunk(bytes: &[u8]) -> usize {
 /// How often a waiting writer checks whether its session has ended.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const READER_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
+
+const STREAMS: ExplainedResource = Resource::Streams.explained(
+    "further streams",
+    "raise limits.streams_max, or end streams",
+);
 
 #[cfg(test)]
 mod tests {

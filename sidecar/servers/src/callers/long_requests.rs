@@ -1,7 +1,7 @@
 use tidings::Node;
 use tidings::access::Access;
 use tidings::gateway::{Capacity, Charge};
-use tidings::monitoring::Resource;
+use tidings::monitoring::{ExplainedResource, Resource};
 
 /// Slots for HTTP requests that last long, because they watch or wait. They may use half of the
 /// connections, so that connections stay free for other requests. Another quarter is the reserve for
@@ -38,10 +38,12 @@ impl LongRequestSlots {
         let capacity = self
             .capacity
             .for_account(access.user().map_or(usize::MAX, |_| PER_USER_MAX));
-        let charge = self
-            .node
-            .account(access)
-            .charge(Resource::LongRequests, 1, capacity);
+        let charge = self.node.account(access).charge(LONG_REQUESTS, 1, capacity);
         charge.map_err(|_| TooManyLongRequests)
     }
 }
+
+const LONG_REQUESTS: ExplainedResource = Resource::LongRequests.explained(
+    "further HTTP requests that watch or wait",
+    "raise http_connections_max",
+);

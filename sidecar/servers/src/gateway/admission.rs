@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use tidings::errors::OpenError;
 use tidings::gateway::Capacity;
-use tidings::monitoring::Resource;
+use tidings::monitoring::{ExplainedResource, Resource};
 use tidings::{AgentName, Inbox, Session, SessionOptions};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::either::Either;
@@ -177,7 +177,7 @@ pub(super) async fn admit(
     // connections than sessions.
     let reserve = context.slots_max / 9;
     let capacity = Capacity::with_reserve(context.slots_max - reserve, reserve);
-    let charge = session.account().charge(Resource::Connections, 1, capacity);
+    let charge = session.account().charge(CONNECTIONS, 1, capacity);
     registration.charge = Some(charge.map_err(|_| ClientError::TooManyConnections)?);
     let (name, lang, version) = (&options.name, &options.lang, &options.version);
     debug!(?name, ?lang, ?version, "a client identified itself");
@@ -238,3 +238,8 @@ async fn open_session(
     }
     Ok((session, inbox, admitted.token.map(|token| token.login)))
 }
+
+pub(super) const CONNECTIONS: ExplainedResource = Resource::Connections.explained(
+    "further connections",
+    "raise limits.sessions_max or the limit of open files",
+);

@@ -17,7 +17,9 @@ mod round_trips;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use tidings_bounds::accounts::{Account, Accounts, Capacity, Charge, Refusal, Resource};
+use tidings_bounds::accounts::{
+    Account, Accounts, Capacity, Charge, ExplainedResource, Refusal, Resource,
+};
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
@@ -498,10 +500,7 @@ impl Serial {
             return Ok(None);
         };
         let capacity = Capacity::with_reserve(KEYS_MAX, KEYS_MAX / 8).with_used(self.lines.len());
-        Ok(Some((
-            id,
-            account.charge(Resource::SerialKeys, 1, capacity)?,
-        )))
+        Ok(Some((id, account.charge(SERIAL_KEYS, 1, capacity)?)))
     }
 
     pub(super) fn add_key(&mut self, id: LineId, charge: Charge) {
@@ -533,3 +532,8 @@ fn send_heads(output: &mut Output, node: &NodeId, heads: &[(LineId, Option<Head>
 const STRAY_ORDER: u64 = 0;
 /// Each key takes about 1.5 KiB of memory on every node.
 pub(super) const KEYS_MAX: usize = 250_000;
+
+const SERIAL_KEYS: ExplainedResource = Resource::SerialKeys.explained(
+    "further serial keys",
+    "let workers finish serial jobs, or cancel some",
+);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidings::gateway::{Capacity, Charge, Refusal};
-use tidings::monitoring::Resource;
+use tidings::monitoring::{ExplainedResource, Resource};
 use tidings::view::{Event, Watch};
 use tidings::{AgentName, Inbox, Node, Scope, Session, SessionOptions, Topic};
 use tokio::time::{Instant, interval};
@@ -164,7 +164,7 @@ impl Inboxes {
         let charge = self
             .node
             .account(&caller.access)
-            .charge(Resource::Inboxes, 1, capacity);
+            .charge(INBOXES, 1, capacity);
         let charge = charge.map_err(|refusal| match refusal {
             Refusal::OwnLimit if own_max < max => InboxError::TooManyOfIdentity { max: own_max },
             _ => InboxError::TooMany { max },
@@ -211,3 +211,8 @@ impl Inboxes {
         }
     }
 }
+
+const INBOXES: ExplainedResource = Resource::Inboxes.explained(
+    "further MCP inboxes",
+    "raise mcp.inboxes_max, or lower mcp.inbox_expiry",
+);

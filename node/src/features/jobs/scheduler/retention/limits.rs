@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings_bounds::accounts::{Account, Capacity, Resource};
+use tidings_bounds::accounts::{Account, Capacity, ExplainedResource, Resource};
 use tokio::time::Instant;
 
 use crate::features::jobs::config::DAY_MS;
@@ -145,7 +145,7 @@ pub(crate) fn check_account(
     topics
         .and_then(|used| {
             check(
-                Resource::Jobs,
+                JOBS,
                 topics_max,
                 1,
                 Capacity::of(topics_max.1)
@@ -155,7 +155,7 @@ pub(crate) fn check_account(
         })
         .or_else(|| {
             check(
-                Resource::Jobs,
+                JOBS,
                 count_max,
                 1,
                 Capacity::of(count_max.1).with_used(open.jobs as usize),
@@ -163,7 +163,7 @@ pub(crate) fn check_account(
         })
         .or_else(|| {
             check(
-                Resource::JobBytes,
+                JOB_BYTES,
                 bytes_max,
                 bytes as usize,
                 Capacity::of(bytes_max.1).with_used(open.bytes as usize),
@@ -208,3 +208,10 @@ const FULL_DISK_BATCH_MAX: usize = 32;
 /// How long a node asks for no more copies after it has refused one.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 const TOMBSTONES_KEPT_MS: u64 = 365 * DAY_MS;
+
+const JOBS: ExplainedResource = Resource::Jobs.explained(
+    "further jobs",
+    "raise jobs.count_max or jobs.topics_max, or let workers finish some",
+);
+
+const JOB_BYTES: ExplainedResource = Resource::JobBytes.explained("the bytes of further jobs", "raise jobs.bytes_max (jobs.memory_bytes_max without a data directory), or let workers finish some");
