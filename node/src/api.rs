@@ -41,20 +41,20 @@ pub mod assured {
 
 /// Backups of the data directory of a running node.
 ///
-/// Start at [`Node::snapshot`].
+/// Start at [`Node::backup_files`].
 pub mod backup {
     #[cfg(feature = "jobs")]
     pub use crate::features::jobs::store::merge::merge_stores;
-    pub use crate::node::backup::{HISTORY_IS_INCOMPLETE, SnapshotFile, prepare_restored};
+    pub use crate::node::backup::{BackupFile, HISTORY_IS_INCOMPLETE, prepare_restored};
 }
 
 /// The numbered changes of MCP servers, which a replica can ask for after it has missed some.
 ///
 /// Start at [`Session::recall`], or use the crate `tidings-mcp`.
 pub mod changes {
-    pub use crate::features::changes::number::{CHANGE_HEADER, ChangeNumber};
-    pub use crate::features::changes::position::Position;
-    pub use crate::features::changes::recall::{Recall, Recalled};
+    pub use crate::features::mcp_changes::number::{CHANGE_HEADER, ChangeNumber};
+    pub use crate::features::mcp_changes::position::Position;
+    pub use crate::features::mcp_changes::recall::{Recall, Recalled};
 }
 
 /// Claims: one holder for a topic, which makes the topic both a lock and an address.

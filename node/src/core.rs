@@ -6,6 +6,7 @@
 
 pub(crate) mod access;
 pub(crate) mod atomic_file;
+pub(crate) mod backup_disk;
 pub(crate) mod broker;
 pub(crate) mod clock;
 pub(crate) mod disk;
@@ -18,5 +19,4 @@ pub(crate) mod pattern_tree;
 pub(crate) mod questions;
 pub(crate) mod registry;
 pub(crate) mod routing;
-pub(crate) mod snapshot;
 pub(crate) mod stats;

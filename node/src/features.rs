@@ -8,7 +8,6 @@ pub(crate) mod agents;
 pub(crate) mod assured;
 pub(crate) mod broadcast_error;
 pub(crate) mod calls;
-pub(crate) mod changes;
 pub(crate) mod claims;
 pub(crate) mod everywhere;
 pub(crate) mod explanation;
@@ -18,6 +17,7 @@ pub(crate) mod history;
 pub(crate) mod jobs;
 pub(crate) mod kept;
 pub(crate) mod last_values;
+pub(crate) mod mcp_changes;
 pub(crate) mod notary;
 pub(crate) mod operations;
 pub(crate) mod quorum;
@@ -38,7 +38,6 @@ use tokio::sync::Semaphore;
 
 use self::agents::listing::LISTINGS_MAX;
 use self::assured::exchange::AssuredMessages;
-use self::changes::Changes;
 use self::everywhere::barriers::Barriers;
 use self::history::Histories;
 use self::history::record::Origin;
@@ -46,6 +45,7 @@ use self::history::record::Origin;
 use self::jobs::router::Router;
 use self::kept::KeptMessages;
 use self::last_values::LastValues;
+use self::mcp_changes::McpChanges;
 use self::rates::Rates;
 use self::schemas::Schemas;
 use self::spans::Tracer;
@@ -61,7 +61,7 @@ pub(crate) struct Features {
     pub(crate) agent_listings: Semaphore,
     pub(crate) assured: AssuredMessages,
     pub(crate) barriers: Arc<Barriers>,
-    pub(crate) changes: Arc<Changes>,
+    pub(crate) mcp_changes: Arc<McpChanges>,
     pub(crate) feeds: Arc<InboundFeeds>,
     pub(crate) histories: Arc<Histories>,
     #[cfg(feature = "jobs")]
@@ -81,7 +81,7 @@ impl Features {
         broker: &Arc<Broker>,
         incarnation: Incarnation,
         limits: &Limits,
-        changes: Changes,
+        mcp_changes: McpChanges,
         feeds: Arc<InboundFeeds>,
         #[cfg(feature = "jobs")] jobs: Arc<Router>,
         clock: Clock,
@@ -94,7 +94,7 @@ impl Features {
             agent_listings: Semaphore::new(LISTINGS_MAX),
             assured: AssuredMessages::new(broker),
             barriers: Arc::default(),
-            changes: Arc::new(changes),
+            mcp_changes: Arc::new(mcp_changes),
             feeds,
             histories: Arc::new(histories),
             #[cfg(feature = "jobs")]

@@ -60,8 +60,8 @@ use self::data_dir::lock::DirLock;
 use self::error::RenewError;
 use self::last_values::succession;
 use self::search::{SEARCH_MAX, Search};
+use crate::core::backup_disk::BackupDisk;
 use crate::core::registry::OpenError;
-use crate::core::snapshot::SnapshotDisk;
 use crate::core::stats::Stats;
 use crate::features::agents::listing::{AgentFilter, AgentPage, Sources};
 use crate::features::agents::wire::AgentsQuery;
@@ -117,7 +117,7 @@ struct Inner {
     kept_file: Option<Arc<KeptFile>>,
     history_file: Option<Arc<HistoryFile>>,
     /// None unless the stores are in the data directory.
-    snapshot_disk: Option<Arc<SnapshotDisk>>,
+    backup_disk: Option<Arc<BackupDisk>>,
     /// A task owns the lock, so that a clone of a node that has stopped does not keep it.
     dir_lock: Weak<DirLock>,
     /// None without a data directory, and for a node on its own.

@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep_until};
 use crate::core::questions::{Body, NotUnderstood, NotYet, Yes};
 use crate::features::agents::wire::{AgentsQuery, AgentsReply};
 use crate::features::calls::wire::{Answer, LongCall, PullPart, PushPart, Query};
-use crate::features::changes::recall::ChangesQuery;
 use crate::features::claims::wire::{ClaimQuery, ReleaseQuery};
 use crate::features::everywhere::barriers::ChangeQuery;
 use crate::features::explanation::TopicQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
+use crate::features::mcp_changes::recall::ChangesQuery;
 use crate::features::quorum::lessees::Work;
 use crate::features::quorum::wire::QuorumQuestion;
 use crate::features::streams::serving::StreamQuestion;
@@ -180,7 +180,7 @@ impl OpenQuestions {
             server,
             after,
         }) = Body::decode(&question)
-            && let Some(changes) = features.changes.since(&scope, &server, after)
+            && let Some(changes) = features.mcp_changes.since(&scope, &server, after)
         {
             changes.encode()
         } else {
@@ -228,8 +228,8 @@ mod tests {
 
     use super::*;
     use crate::features::calls::wire::LongAnswer;
-    use crate::features::changes::log::ChangesSince;
     use crate::features::explanation::TopicReply;
+    use crate::features::mcp_changes::log::ChangesSince;
 
     /// Checks that the body has this encoding, and that decoding loses nothing.
     fn assert_encoding<B: Body>(body: B, parts: &[&[u8]]) {

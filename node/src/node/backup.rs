@@ -12,12 +12,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Node, data_dir, fence_bound, quorum};
 use crate::core::atomic_file::replace_data_file;
-use crate::core::snapshot::SnapshotDisk;
+use crate::core::backup_disk::BackupDisk;
 use crate::features::{history, kept};
 
-/// A file of the data directory, with the content that it had at the time of its [snapshot](Node::snapshot).
+/// A file of the data directory, with the content that it had at the time of its [backup](Node::backup_files).
 /// Reading blocks, and fails once the node has stopped.
-pub struct SnapshotFile {
+pub struct BackupFile {
     name: &'static str,
     bytes: u64,
     content: Box<dyn Read + Send>,
@@ -31,14 +31,12 @@ impl Node {
     /// Until a file is dropped, the data that the node overwrites in it takes additional disk space.
     ///
     /// # Errors
-    /// If the node does not store its data in a directory, another snapshot is open, or a file cannot be opened.
-    pub fn snapshot(&self, names: &[&'static str]) -> io::Result<Vec<SnapshotFile>> {
+    /// If the node does not store its data in a directory, another backup is open, or a file cannot be opened.
+    pub fn backup_files(&self, names: &[&'static str]) -> io::Result<Vec<BackupFile>> {
         let inner = &self.inner;
-        let (Some(dir), Some(disk), Some(kept_file)) = (
-            &inner.config.data_dir,
-            &inner.snapshot_disk,
-            &inner.kept_file,
-        ) else {
+        let (Some(dir), Some(disk), Some(kept_file)) =
+            (&inner.config.data_dir, &inner.backup_disk, &inner.kept_file)
+        else {
             return Err(io::Error::other("the node has no data directory"));
         };
         let mut frozen = disk.freeze()?;
@@ -49,7 +47,7 @@ impl Node {
                 None if name == kept::file::FILE => kept_file.while_current(|| open(dir, name))?,
                 None => open(dir, name)?,
             };
-            files.extend(opened.map(|(bytes, content)| SnapshotFile {
+            files.extend(opened.map(|(bytes, content)| BackupFile {
                 name,
                 bytes,
                 content,
@@ -81,7 +79,7 @@ impl Node {
     }
 }
 
-impl SnapshotFile {
+impl BackupFile {
     /// The file's name in the data directory.
     pub fn name(&self) -> &'static str {
         self.name
@@ -93,10 +91,10 @@ impl SnapshotFile {
     }
 }
 
-impl Read for SnapshotFile {
+impl Read for BackupFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.content.read(buffer)?;
-        // The next run of the node knows nothing of this snapshot, and overwrites the files.
+        // The next run of the node knows nothing of this backup, and overwrites the files.
         match self.stopped.is_cancelled() {
             true => Err(io::Error::other("the node has stopped")),
             false => Ok(count),
@@ -104,9 +102,9 @@ impl Read for SnapshotFile {
     }
 }
 
-impl fmt::Debug for SnapshotFile {
+impl fmt::Debug for BackupFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("SnapshotFile").field(&self.name).finish()
+        f.debug_tuple("BackupFile").field(&self.name).finish()
     }
 }
 
@@ -135,11 +133,11 @@ pub fn prepare_restored(data_dir: &Path, backed_up: Duration, now: Duration) -> 
 }
 
 /// Returns the disk for a data directory. It can freeze the files that the node changes in place.
-pub(super) fn disk(data_dir: &Path) -> Arc<SnapshotDisk> {
+pub(super) fn disk(data_dir: &Path) -> Arc<BackupDisk> {
     let names = history::file::FILES.into_iter();
     #[cfg(feature = "jobs")]
     let names = names.chain([crate::features::jobs::store::FILE]);
-    Arc::new(SnapshotDisk::new(data_dir.into(), names))
+    Arc::new(BackupDisk::new(data_dir.into(), names))
 }
 
 /// Opens a file that the node only replaces or extends, so that its present bytes never change.

@@ -22,7 +22,7 @@ use crate::core::message::batch::BATCH_DELIVERIES_MAX;
 use crate::core::routing::routes::Routes;
 use crate::features::history::recording::recorded_as;
 use crate::features::last_values::life::Life;
-use crate::features::{Features, changes, frame_marks};
+use crate::features::{Features, frame_marks, mcp_changes};
 use crate::session::Sessions;
 
 /// Passes the frames, credit and questions of peers to the parts that handle them.
@@ -57,7 +57,7 @@ impl Receiver {
         let life = Life::of(&message.headers);
         let recorded_as = recorded_as(&message.headers, from, incarnation);
         message.headers.remove_forged();
-        changes::check_number(message, from.name(), incarnation);
+        mcp_changes::check_number(message, from.name(), incarnation);
 
         // 3. Store. The map of kept messages stays locked until the subscribers have the message.
         let stored = life.map(|life| features.kept.store(&mut incoming, life));

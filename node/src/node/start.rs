@@ -35,11 +35,11 @@ use crate::core::registry::Registry;
 use crate::core::stats::usage::UsageSwitch;
 use crate::features::Features;
 use crate::features::calls::CallReceivers;
-use crate::features::changes::Changes;
 use crate::features::claims::service::Claims;
 use crate::features::history::file::HistoryFile;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::{Service, ServiceSetup};
+use crate::features::mcp_changes::McpChanges;
 use crate::features::quorum::service::Quorum;
 use crate::features::streams::inbound_feeds::InboundFeeds;
 use crate::features::streams::local_streams::LocalStreams;
@@ -101,13 +101,13 @@ impl Node {
         let (stored, identity) = Stored::load(&config, identity, clock.unix_ms())?;
         let incarnation = stored.run.incarnation;
 
-        let snapshot_disk = match storage {
+        let backup_disk = match storage {
             Storage::DataDirectory => config.data_dir.as_deref().map(backup::disk),
             #[cfg(feature = "jobs")]
             Storage::Given(_) => None,
         };
         let disk: Option<Arc<dyn Disk>> = match storage {
-            Storage::DataDirectory => snapshot_disk.clone().map(|disk| disk as _),
+            Storage::DataDirectory => backup_disk.clone().map(|disk| disk as _),
             #[cfg(feature = "jobs")]
             Storage::Given(disk) => disk,
         };
@@ -118,7 +118,7 @@ impl Node {
         let window_bytes = limits.publish_window_bytes.get();
         let (broker, session_tasks) = Broker::new(name.clone(), credit_gate, window_bytes);
         let has_run_before = stored.run.follows_another || config.incarnation_min > 0;
-        let changes = Changes::new(name.clone(), incarnation, has_run_before);
+        let changes = McpChanges::new(name.clone(), incarnation, has_run_before);
         let (quorum, quorum_inputs) = Quorum::new(&name, identity.is_some());
         let is_ephemeral = identity.as_ref().is_some_and(Identity::is_ephemeral);
         #[cfg(feature = "jobs")]
@@ -237,7 +237,7 @@ impl Node {
                 diagnoses: Semaphore::new(DIAGNOSES_MAX),
                 kept_file,
                 history_file,
-                snapshot_disk,
+                backup_disk,
                 dir_lock: dir_lock.as_ref().map(Arc::downgrade).unwrap_or_default(),
                 cluster_record: cluster_record.map(watch::Sender::new),
                 data_dir_warning: stored.warning.clone(),

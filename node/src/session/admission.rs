@@ -16,8 +16,8 @@ use super::errors::BroadcastError;
 use crate::core::limits::ENVELOPE_BYTES_MAX;
 use crate::core::message::Message;
 use crate::core::routing::inbox_locations::is_inbox;
-use crate::features::changes::is_change;
 use crate::features::kept::request::{Keep, KeepError};
+use crate::features::mcp_changes::is_change;
 use crate::features::rates::Publication;
 use crate::features::tool_rules;
 

@@ -27,7 +27,6 @@ use crate::features::assured::Assured;
 use crate::features::assured::outcome::{AssuredOptions, WaitFor};
 use crate::features::assured::quorum;
 use crate::features::assured::receiver::RECORDS_MAX;
-use crate::features::changes::is_change;
 use crate::features::history::recording::Recording;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::{
@@ -38,6 +37,7 @@ use crate::features::jobs::{
 use crate::features::kept::file::PendingWrite;
 use crate::features::kept::pending_receipt::PendingReceipt;
 use crate::features::kept::request::Keep;
+use crate::features::mcp_changes::is_change;
 use crate::features::spans::OpenSpan;
 
 /// The result of annotating a message.
@@ -226,7 +226,7 @@ impl SessionState {
         let span = tracer.and_then(|tracer| tracer.publish(scope, message, sender));
         let is_numbered = is_for_all && is_change(&message.topic);
         if is_numbered {
-            features.changes.number(scope, message);
+            features.mcp_changes.number(scope, message);
         }
         Annotations {
             _span: span,

@@ -25,10 +25,10 @@ use crate::core::mailbox::Subscriber;
 use crate::core::message::Message;
 use crate::core::routing::inbox_locations::is_private;
 use crate::core::routing::route::RouteChange;
-use crate::features::changes::position::Position;
-use crate::features::changes::recall::{Recall, recall};
 use crate::features::everywhere::{NotEverywhere, everywhere};
 use crate::features::history::cursor::Start;
+use crate::features::mcp_changes::position::Position;
+use crate::features::mcp_changes::recall::{Recall, recall};
 
 impl Session {
     /// Makes the session a member of this topic or pattern, and returns the id of the new
@@ -267,7 +267,7 @@ impl Session {
     /// as silent. No permissions are checked: the caller decides what its client may learn.
     pub fn recall(&self, server: &Topic, since: Option<&Position>, limit: Duration) -> Recall {
         let node = &self.state.node;
-        let (changes, membership) = (&node.features.changes, &node.membership);
+        let (changes, membership) = (&node.features.mcp_changes, &node.membership);
         let (transport, scope) = (node.transport.as_ref(), self.scope());
         recall(changes, membership, transport, scope, server, since, limit)
     }

@@ -36,7 +36,7 @@ use crate::auth::ClientOrigin;
 use crate::callers::long_answers::LongAnswerPool;
 use crate::listeners::acceptor::{self, Acceptor, Listener};
 use crate::listeners::descriptors;
-use crate::revocations::Revoker;
+use crate::token_revocations::Revoker;
 use admission::AcceptedClient;
 pub use clients::Clients;
 pub(crate) use clients::connection_record::{

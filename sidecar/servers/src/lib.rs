@@ -37,13 +37,13 @@ mod otlp;
 pub mod policy;
 mod release_0_6;
 mod reloads;
-mod revocations;
 mod schedule_guard;
 #[doc(hidden)]
 pub mod sharing;
 mod sidecar;
 mod submission;
 pub mod tls;
+mod token_revocations;
 pub mod unix_user;
 
 pub use config::Config;
@@ -54,7 +54,7 @@ pub use mcp::McpConfig;
 pub use mcp::convert_arguments;
 pub use otlp::{Attribute, Endpoint, ExportHeader, TracingConfig};
 pub use policy::PolicyNeed;
-pub use revocations::StoredRevocationsError;
 pub use sidecar::{Sidecar, SidecarError};
 pub use submission::job_options::{JOB_OPTIONS, JobOption};
 pub use tls::reload::ReloadError;
+pub use token_revocations::StoredRevocationsError;

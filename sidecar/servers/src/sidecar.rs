@@ -17,8 +17,8 @@ use crate::http::{HttpConfig, SidecarStatus};
 use crate::listeners::PortTaken;
 use crate::log::with_cause;
 use crate::reloads::Source;
-use crate::revocations::{Revoker, StoredRevocationsError};
 use crate::tls::reload::{self, ReloadError};
+use crate::token_revocations::{Revoker, StoredRevocationsError};
 use crate::{
     Config, client_certificate, departure, http, join, listeners, otlp, policy, schedule_guard,
 };

@@ -108,7 +108,7 @@ pub(crate) fn write(
         append(&file.name, file.mode, bytes, &mut &file.content[..])?;
     }
     if let Some(node) = node {
-        for mut file in node.snapshot(LASTING_DATA)? {
+        for mut file in node.backup_files(LASTING_DATA)? {
             let name = format!("{DATA}/{}", file.name());
             append(&name, PRIVATE, file.size(), &mut file)?;
         }

@@ -18,11 +18,11 @@ use super::record::LogId;
 use crate::core::pattern_tree::PatternTree;
 use crate::core::questions::{decode, encode};
 use crate::core::routing::inbox_locations::is_inbox;
-use crate::features::changes::is_change;
 use crate::features::last_values::KEEP_MAX;
 use crate::features::last_values::life::Life;
 use crate::features::last_values::map::LastValueMap;
 use crate::features::last_values::value::{Value, micros};
+use crate::features::mcp_changes::is_change;
 
 /// How much history a topic has. A message is removed as soon as it exceeds either limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

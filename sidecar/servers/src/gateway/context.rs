@@ -8,7 +8,7 @@ use super::config::GatewayConfig;
 use super::transport::tls::Tls;
 use crate::callers::long_answers::LongAnswerPool;
 use crate::operations::context::Context;
-use crate::revocations::Revoker;
+use crate::token_revocations::Revoker;
 
 /// Everything that the connections of a gateway share.
 #[derive(Debug)]

@@ -19,8 +19,8 @@ use crate::gateway::{Clients, Gateway};
 use crate::mcp::Mcp;
 use crate::operations::context::Context;
 use crate::reloads::Reloads;
-use crate::revocations::Revoker;
 use crate::tls::status::CertificateStatus;
+use crate::token_revocations::Revoker;
 
 /// The state that all requests share.
 #[derive(Debug, Clone)]

@@ -1,6 +1,6 @@
 //! Fetches the stores of jobs of a node's peers, for a backup of the whole cluster. All other data is on every node.
 //!
-//! A peer takes a snapshot of its store, and sends it in compressed pieces, one for each call. Nodes may read each
+//! A peer takes a backup of its store, and sends it in compressed pieces, one for each call. Nodes may read each
 //! other's jobs anyway. No peer sends its settings or keys.
 
 use std::io::{self, Cursor, Read};
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
 use serde::{Deserialize, Serialize};
-use tidings::backup::SnapshotFile;
+use tidings::backup::BackupFile;
 use tidings::gateway::{Call, CallBody};
 use tidings::jobs::JobState;
 use tidings::view::NodeRun;
@@ -28,7 +28,7 @@ use crate::cli::node_files::JOBS;
 enum Request {
     /// Asks whether the peer could send its store.
     Check,
-    /// Takes the snapshot. The answer is its size in 8 bytes, which is 0 without a store.
+    /// Takes the backup. The answer is its size in 8 bytes, which is 0 without a store.
     Open,
     /// The answer is the next piece, which begins at this offset.
     Read(u64),
@@ -47,10 +47,10 @@ pub(super) struct PeerStore<'a> {
     piece: Cursor<Vec<u8>>,
 }
 
-/// The snapshot that a peer is fetching from this node.
+/// The backup that a peer is fetching from this node.
 struct Transfer {
     peer: NodeId,
-    file: SnapshotFile,
+    file: BackupFile,
     sent: u64,
 }
 
@@ -211,7 +211,10 @@ fn answer(
             check(node)?;
             let mut bytes = 0;
             if node.config().data_dir.is_some()
-                && let Some(file) = node.snapshot(&[JOBS])?.pop().filter(|file| file.size() > 0)
+                && let Some(file) = node
+                    .backup_files(&[JOBS])?
+                    .pop()
+                    .filter(|file| file.size() > 0)
             {
                 bytes = file.size();
                 *transfer = Some(Transfer {
@@ -261,5 +264,5 @@ const CALLS_MAX: usize = 64;
 const ERROR_CHARS_MAX: usize = 300;
 /// Less than the time for which the command waits for its node by default, so that the error names the peer.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
-/// A snapshot takes disk space, so it ends if nobody calls for this long.
+/// A backup takes disk space, so it ends if nobody calls for this long.
 const IDLE_MAX: Duration = Duration::from_secs(90);

@@ -220,6 +220,6 @@ fn with_short_path<T>(data_dir: &Path, open: impl Fn(&Path) -> io::Result<T>) ->
 const REQUESTS_MAX: usize = 4;
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
-/// A command that reads nothing for this long loses its connection, so that its snapshot frees the disk.
+/// A command that reads nothing for this long loses its connection, so that its backup frees the disk.
 const STALL_MAX: Duration = Duration::from_secs(60);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

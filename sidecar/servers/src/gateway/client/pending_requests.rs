@@ -21,7 +21,7 @@ use crate::gateway::context::GatewayContext;
 use crate::gateway::protocol::op::NO_SERVICE;
 use crate::operations;
 use crate::operations::definition::to_json;
-use crate::revocations::Revoker;
+use crate::token_revocations::Revoker;
 
 /// A client's requests to the node that are answered later, or repeatedly, on their reply subjects.
 /// The client's other operations go on meanwhile.

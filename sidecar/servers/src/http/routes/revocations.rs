@@ -10,7 +10,7 @@ use crate::http::extract::JsonBody;
 use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
 use crate::interface::route::Route;
-use crate::revocations::RevokeError;
+use crate::token_revocations::RevokeError;
 
 /// A request to revoke the tokens of a user.
 #[derive(Deserialize, JsonSchema)]

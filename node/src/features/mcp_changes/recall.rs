@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::log::ChangesSince;
 use super::position::Position;
-use super::{BOUNDS, Changes};
+use super::{BOUNDS, McpChanges};
 use crate::core::message::Message;
 use crate::core::questions::Body;
 use crate::core::questions::node_questions::{NodeQuestions, ask_until_answered};
@@ -103,7 +103,7 @@ impl Body for ChangesSince {
 /// The questions to one incarnation, and how far it has answered.
 struct NodeRecall {
     run: NodeRun,
-    changes: Arc<Changes>,
+    changes: Arc<McpChanges>,
     /// None if the incarnation is this node's own, which answers by itself.
     transport: Option<Transport>,
     scope: Scope,
@@ -117,7 +117,7 @@ struct NodeRecall {
 
 /// Asks all live nodes for the changes that were published there since this position.
 pub(crate) fn recall(
-    changes: &Arc<Changes>,
+    changes: &Arc<McpChanges>,
     membership: &Membership,
     transport: Option<&Transport>,
     scope: &Scope,
@@ -301,7 +301,7 @@ mod tests {
     fn asked(after: Option<u64>) -> NodeRecall {
         let run: NodeRun =
             NodeRun::new("n1".parse().unwrap(), 7.into(), ([127, 0, 0, 1], 1).into());
-        let changes = Changes::new(run.node.clone(), run.incarnation, false);
+        let changes = McpChanges::new(run.node.clone(), run.incarnation, false);
         NodeRecall {
             run,
             changes: Arc::new(changes),

@@ -22,13 +22,13 @@ use crate::core::message::Message;
 
 /// The changes that were published on this node.
 #[derive(Debug)]
-pub(crate) struct Changes {
+pub(crate) struct McpChanges {
     node: NodeId,
     incarnation: Incarnation,
     log: Mutex<ChangeLog>,
 }
 
-impl Changes {
+impl McpChanges {
     /// Starts an empty log for this incarnation of the node. If the node has run before, it may have
     /// published changes while it was cut off, in an incarnation that subscribers never heard of.
     pub(crate) fn new(node: NodeId, incarnation: Incarnation, has_run_before: bool) -> Self {
@@ -116,15 +116,15 @@ mod tests {
     use super::*;
     use crate::core::message::headers::Headers;
 
-    fn changes() -> Changes {
-        Changes::new("n1".parse().unwrap(), 7.into(), false)
+    fn changes() -> McpChanges {
+        McpChanges::new("n1".parse().unwrap(), 7.into(), false)
     }
 
     fn message(topic: &str) -> Message {
         Message::new(topic.parse().unwrap(), "{}")
     }
 
-    fn with_number(changes: &Changes, mut message: Message) -> Message {
+    fn with_number(changes: &McpChanges, mut message: Message) -> Message {
         changes.number(&Scope::default(), &mut message);
         message
     }

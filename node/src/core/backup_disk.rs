@@ -19,7 +19,7 @@ use super::file_owner::open_or_create;
 
 /// A directory whose named files can be [frozen](Self::freeze).
 #[derive(Debug)]
-pub(crate) struct SnapshotDisk {
+pub(crate) struct BackupDisk {
     directory: Directory,
     files: Vec<(&'static str, Slot)>,
 }
@@ -50,7 +50,7 @@ struct WatchedFile {
     slot: Slot,
 }
 
-impl SnapshotDisk {
+impl BackupDisk {
     pub(crate) fn new(dir: PathBuf, names: impl IntoIterator<Item = &'static str>) -> Self {
         let files = names.into_iter().map(|name| (name, Slot::default()));
         Self {
@@ -83,7 +83,7 @@ impl SnapshotDisk {
     }
 }
 
-impl Disk for SnapshotDisk {
+impl Disk for BackupDisk {
     fn has(&self, name: &str) -> bool {
         self.directory.has(name)
     }
@@ -222,14 +222,14 @@ mod tests {
 
     use super::*;
 
-    fn freeze(disk: &SnapshotDisk) -> io::Result<FrozenFile> {
+    fn freeze(disk: &BackupDisk) -> io::Result<FrozenFile> {
         Ok(disk.freeze()?.remove(0).1.unwrap())
     }
 
     #[test]
-    fn second_snapshot_is_refused_until_the_first_is_dropped() {
+    fn second_backup_is_refused_until_the_first_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = SnapshotDisk::new(dir.path().into(), ["file"]);
+        let disk = BackupDisk::new(dir.path().into(), ["file"]);
         let _file = disk.open("file").unwrap();
         let first = freeze(&disk).unwrap();
         assert_eq!(freeze(&disk).unwrap_err().kind(), ErrorKind::ResourceBusy);
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn failing_spill_fails_the_reader_and_not_the_writer() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = SnapshotDisk::new(dir.path().into(), ["file"]);
+        let disk = BackupDisk::new(dir.path().into(), ["file"]);
         let file = disk.open("file").unwrap();
         file.write(0, b"old").unwrap();
         let mut reader = freeze(&disk).unwrap();
@@ -262,7 +262,7 @@ mod tests {
             steps in prop::collection::vec((0..4_u8, 0..400_000_u64, 0..90_000_usize), 0..20),
         ) {
             let dir = tempfile::tempdir().unwrap();
-            let disk = SnapshotDisk::new(dir.path().into(), ["file"]);
+            let disk = BackupDisk::new(dir.path().into(), ["file"]);
             let old: Vec<_> = (0..size).map(|at| (at % 250 + 1) as u8).collect();
             disk.open("file").unwrap().write(0, &old).unwrap();
             let mut reader = freeze(&disk).unwrap();
