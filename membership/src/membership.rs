@@ -355,12 +355,12 @@ impl Membership {
 
     /// Announces the client listeners of this node. The [`view`](Self::view) shows them when this
     /// returns; connected nodes follow soon after.
-    pub fn open_door(&self, door: ClientListeners) {
-        self.shared.views.set_door(door);
+    pub fn announce_listeners(&self, listeners: ClientListeners) {
+        self.shared.views.set_listeners(listeners);
     }
 
     /// Watches the client listeners of all live nodes.
-    pub fn watch_doors(&self) -> ListenerWatch {
+    pub fn watch_listeners(&self) -> ListenerWatch {
         ListenerWatch::new(self.shared.views.subscribe_to_outline())
     }
 

@@ -153,7 +153,7 @@ impl Peers {
             is_self: false,
             live: false,
             left: peer.state == PeerState::Left,
-            door: Arc::clone(&peer.view.door),
+            listeners: Arc::clone(&peer.view.listeners),
             lacks: Arc::clone(&peer.view.lacks),
         };
         gone.filter(|peer| peer.version > 0).map(summary).collect()

@@ -102,7 +102,7 @@ pub struct NodeSummary {
     /// Whether it announced its departure.
     pub left: bool,
     /// The client listeners that it announces.
-    pub door: Arc<ClientListeners>,
+    pub listeners: Arc<ClientListeners>,
     pub(crate) lacks: Arc<str>,
 }
 
@@ -419,7 +419,7 @@ impl View {
             is_self: Arc::ptr_eq(node, &self.local),
             live: true,
             left: false,
-            door: Arc::clone(&node.door),
+            listeners: Arc::clone(&node.listeners),
             lacks: Arc::clone(&node.lacks),
         });
         let mut nodes: Vec<_> = live.chain(self.gone.iter().cloned()).collect();

@@ -26,7 +26,7 @@ pub(crate) struct Publisher {
     records: BTreeMap<usize, Arc<TopicRecord>>,
     /// The last version of this node's records that was written in full. It saves comparing them one by one.
     complete_records: Arc<TopicRecords>,
-    door: Arc<ClientListeners>,
+    listeners: Arc<ClientListeners>,
     /// When the rate limits will have recovered from all updates so far.
     paid_at: Instant,
     /// The earliest time for the next update.
@@ -41,7 +41,7 @@ impl Publisher {
             checkpoints: Schedule::new(config.buckets.get(), now),
             records: BTreeMap::new(),
             complete_records: Arc::default(),
-            door: Arc::default(),
+            listeners: Arc::default(),
             paid_at: now,
             gathers_until: now,
             coalesce: config.coalesce.get(),
@@ -51,7 +51,8 @@ impl Publisher {
 
     /// Returns when to [`take`](Self::take) the next update, or `None` if nothing has changed.
     pub(crate) fn next_at(&mut self, local: &NodeView, now: Instant) -> Option<Instant> {
-        let has_outline = self.door != local.door || self.changed_records(local).next().is_some();
+        let has_outline =
+            self.listeners != local.listeners || self.changed_records(local).next().is_some();
         let due_at = match has_outline {
             true => now,
             false => self.checkpoints.next_at(local.last_change, now)?,
@@ -92,9 +93,9 @@ impl Publisher {
 
     /// Returns the client listeners if they have changed, and otherwise one changed description.
     fn take_outline(&mut self, local: &NodeView) -> Vec<(String, String)> {
-        if self.door != local.door {
-            self.door = Arc::clone(&local.door);
-            return vec![(CLIENTS_KEY.to_owned(), self.door.write())];
+        if self.listeners != local.listeners {
+            self.listeners = Arc::clone(&local.listeners);
+            return vec![(CLIENTS_KEY.to_owned(), self.listeners.write())];
         }
         let changed: Vec<_> = self.changed_records(local).collect();
         let texts = changed

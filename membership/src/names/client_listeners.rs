@@ -148,10 +148,10 @@ mod tests {
         let longest = addr(&format!("{}:65535", "h".repeat(HOST_BYTES_MAX)));
         let all = vec![longest; CLIENT_ADDRS_MAX];
         for addrs in [vec![], vec![addr("10.0.0.1:4222"), addr("[::1]:1")], all] {
-            let door = ClientListeners::new(addrs, false).unwrap();
-            for door in [door.clone(), door.draining()] {
-                let text = door.write();
-                assert_eq!(ClientListeners::read(&text).as_ref(), Ok(&door));
+            let listeners = ClientListeners::new(addrs, false).unwrap();
+            for listeners in [listeners.clone(), listeners.draining()] {
+                let text = listeners.write();
+                assert_eq!(ClientListeners::read(&text).as_ref(), Ok(&listeners));
                 assert!(text.len() <= CLIENT_LISTENERS_BYTES_MAX);
             }
         }

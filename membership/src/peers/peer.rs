@@ -322,8 +322,8 @@ impl Peer {
             let records = &mut Arc::make_mut(&mut self.view).records;
             Arc::make_mut(records).replace(at, Arc::new(record));
         } else if key == CLIENTS_KEY {
-            let door = ClientListeners::read(value).map_err(ValueError::Clients)?;
-            Arc::make_mut(&mut self.view).door = Arc::new(door);
+            let listeners = ClientListeners::read(value).map_err(ValueError::Clients)?;
+            Arc::make_mut(&mut self.view).listeners = Arc::new(listeners);
         } else if key == LACKS_KEY {
             Arc::make_mut(&mut self.view).lacks = value.into();
         }

@@ -23,7 +23,7 @@ pub(crate) struct NodeView {
     /// The topics that this node describes.
     pub(crate) records: Arc<TopicRecords>,
     /// The client listeners of this node.
-    pub(crate) door: Arc<ClientListeners>,
+    pub(crate) listeners: Arc<ClientListeners>,
     /// The optional features that this node lacks, separated by spaces.
     pub(crate) lacks: Arc<str>,
 }
@@ -38,7 +38,7 @@ impl NodeView {
             last_change: 0,
             members: Members::default(),
             records: Arc::default(),
-            door: Arc::default(),
+            listeners: Arc::default(),
             lacks: Arc::default(),
         }
     }

@@ -308,11 +308,11 @@ impl ViewStore {
         });
     }
 
-    pub(crate) fn set_door(&self, door: ClientListeners) {
+    pub(crate) fn set_listeners(&self, listeners: ClientListeners) {
         self.change_outline(|view| {
-            let is_new = *view.local.door != door;
+            let is_new = *view.local.listeners != listeners;
             if is_new {
-                Arc::make_mut(&mut Arc::make_mut(view).local).door = Arc::new(door);
+                Arc::make_mut(&mut Arc::make_mut(view).local).listeners = Arc::new(listeners);
             }
             is_new
         });

@@ -218,8 +218,9 @@ impl ListenerWatch {
     /// Cancel-safe.
     pub async fn next(&mut self) -> Vec<(NodeId, Arc<ClientListeners>)> {
         let differs = |view: &Arc<View>| {
-            let door = |node: &Arc<NodeView>| (node.run.node.clone(), Arc::clone(&node.door));
-            let before = replace(&mut self.reported, view.all().map(door).collect());
+            let listeners =
+                |node: &Arc<NodeView>| (node.run.node.clone(), Arc::clone(&node.listeners));
+            let before = replace(&mut self.reported, view.all().map(listeners).collect());
             before != self.reported
         };
         next_view(&mut self.views, differs).await;

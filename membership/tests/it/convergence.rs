@@ -390,31 +390,38 @@ const SOON: Duration = Duration::from_secs(3);
 async fn client_addresses_of_a_node_are_known_everywhere_until_it_is_gone() {
     let board = Switchboard::default();
     let mut nodes = cluster(&board, 3).await;
-    let mut doors = nodes[2].membership.watch_doors();
+    let mut announced = nodes[2].membership.watch_listeners();
     assert!(
-        doors
+        announced
             .next()
             .await
             .iter()
-            .all(|(_, door)| **door == ClientListeners::default())
+            .all(|(_, listeners)| **listeners == ClientListeners::default())
     );
     let at = |text: &str| ClientListeners::new(vec![text.parse().unwrap()], false).unwrap();
     let first = at("10.0.0.1:4222");
-    for door in [first.clone(), at("n0.example:4222"), first.draining()] {
-        nodes[0].membership.open_door(door.clone());
-        let told = timeout(Duration::from_millis(50), doors.next())
+    for listeners in [first.clone(), at("n0.example:4222"), first.draining()] {
+        nodes[0].membership.announce_listeners(listeners.clone());
+        let told = timeout(Duration::from_millis(50), announced.next())
             .await
             .unwrap();
         let of_first = told.iter().find(|(node, _)| node.as_str() == "n0");
-        assert_eq!(of_first.map(|(_, door)| &**door), Some(&door));
+        assert_eq!(
+            of_first.map(|(_, listeners)| &**listeners),
+            Some(&listeners)
+        );
     }
     let shown = nodes[1].view().nodes();
-    assert_eq!(*shown[0].door, first.draining());
+    assert_eq!(*shown[0].listeners, first.draining());
 
     // Joins do not change the listeners.
     nodes[1].join("a");
-    assert!(timeout(Duration::from_secs(1), doors.next()).await.is_err());
+    assert!(
+        timeout(Duration::from_secs(1), announced.next())
+            .await
+            .is_err()
+    );
     drop(nodes.remove(0));
-    let told = timeout(SOON, doors.next()).await.unwrap();
+    let told = timeout(SOON, announced.next()).await.unwrap();
     assert_eq!(told.len(), 2);
 }

@@ -90,15 +90,15 @@ impl Node {
     }
 
     /// Announces where this node's clients connect, in place of the previous announcement. The
-    /// [summary](crate::view::NodeSummary::door) of this node has it when this returns, and on other
+    /// [summary](crate::view::NodeSummary::listeners) of this node has it when this returns, and on other
     /// nodes soon after.
     pub fn announce_listeners(&self, listeners: ClientListeners) {
-        self.sessions().membership.open_door(listeners);
+        self.sessions().membership.announce_listeners(listeners);
     }
 
     /// Watches where the clients of all live nodes connect.
     pub fn watch_listeners(&self) -> ListenerWatch {
-        self.sessions().membership.watch_doors()
+        self.sessions().membership.watch_listeners()
     }
 
     /// Returns the calls of this kind that other nodes [make](Self::call).

@@ -248,11 +248,11 @@ pub(crate) async fn watch_live_peers(transport: Transport, membership: Membershi
 }
 
 pub(crate) async fn watch_draining(sessions: Arc<Sessions>) {
-    let mut doors = sessions.membership.watch_doors();
+    let mut announced = sessions.membership.watch_listeners();
     loop {
-        for (node, door) in doors.next().await {
+        for (node, listeners) in announced.next().await {
             if let Some(remote) = sessions.broker.remote(&node) {
-                remote.is_draining.store(door.is_draining(), Relaxed);
+                remote.is_draining.store(listeners.is_draining(), Relaxed);
             }
         }
     }

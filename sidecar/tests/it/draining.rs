@@ -129,7 +129,7 @@ async fn clients_and_nodes_see_the_advertised_address() {
         (&"gate.example".into(), &1.into())
     );
     assert!(urls(&own).is_empty(), "the other one hides");
-    until(|| second.node.nodes()[0].door.addrs().len() == 2).await;
+    until(|| second.node.nodes()[0].listeners.addrs().len() == 2).await;
     let told = urls(&second.moving_client().await.1);
     assert_eq!(told, ["gate.example:1", "[::1]:2"]);
 }
@@ -143,7 +143,7 @@ async fn draining_node_delivers_pending_messages_before_it_closes_clients() {
         ..GatewayConfig::default()
     };
     let (_cluster, first, second) = two_with(config).await;
-    until(|| first.node.nodes()[1].door.addrs().len() == 1).await;
+    until(|| first.node.nodes()[1].listeners.addrs().len() == 1).await;
     let (mut slow, _) = first.moving_client().await;
     slow.tell("SUB news 1\r\n").await;
     let (mut publisher, _) = second.moving_client().await;
@@ -203,7 +203,7 @@ async fn draining_node_delivers_pending_messages_before_it_closes_clients() {
 #[tokio::test]
 async fn a_node_that_leaves_at_once_says_so_to_its_clients() {
     let (_cluster, first, second) = two().await;
-    until(|| first.node.nodes()[1].door.addrs().len() == 1).await;
+    until(|| first.node.nodes()[1].listeners.addrs().len() == 1).await;
     let (mut client, _) = first.moving_client().await;
     first.node.leave().await;
     let info = client.info().await;
@@ -221,7 +221,7 @@ async fn stock_clients_move_to_another_node_when_theirs_drains_and_lose_nothing_
         ..GatewayConfig::default()
     };
     let (cluster, first, second) = two_with(config).await;
-    until(|| first.node.nodes()[1].door.addrs().len() == 1).await;
+    until(|| first.node.nodes()[1].listeners.addrs().len() == 1).await;
     let connect = async |addr: SocketAddr| {
         let options = async_nats::ConnectOptions::new();
         let options = options.request_timeout(Some(Duration::from_secs(1)));

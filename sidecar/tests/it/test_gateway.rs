@@ -65,10 +65,10 @@ impl TestGateway {
     }
 
     pub(crate) async fn unix(&self, path: &std::path::Path) {
-        let door = UnixSocketListener::bind(path, FileMode::OWNER)
+        let listener = UnixSocketListener::bind(path, FileMode::OWNER)
             .await
             .unwrap();
-        self.gateway.serve_unix(door);
+        self.gateway.serve_unix(listener);
     }
 
     /// Waits until the topic has this number of members.

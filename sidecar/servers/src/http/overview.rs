@@ -113,7 +113,7 @@ fn merge(node: &Node, reports: &Reports, has_rates: bool) -> OverviewAnswer {
 
 fn state(node: &NodeSummary) -> NodeState {
     match node.live {
-        true if node.door.is_draining() => NodeState::Draining,
+        true if node.listeners.is_draining() => NodeState::Draining,
         true => NodeState::Live,
         false if node.left => NodeState::Left,
         false => NodeState::Unreachable,

@@ -62,6 +62,6 @@ mod tests {
         assert!(clients + http <= 256 - 32);
         assert_eq!(share(1 << 20, 6, 10_000), 10_000);
         assert_eq!(share(usize::MAX, 6, 10_000), 10_000);
-        assert_eq!(share(4, 1, 64), 1, "a door serves somebody");
+        assert_eq!(share(4, 1, 64), 1, "a listener serves somebody");
     }
 }

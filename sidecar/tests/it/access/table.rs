@@ -12,7 +12,7 @@ use super::*;
 /// may do everything, and authenticate with a password, a token and a key. `worker` may publish on
 /// and subscribe to `work.>` but not `work.secret`, and sees its own scope. `mute` may do nothing.
 const TABLE: &str = "
-door     operation             open nobody wrong boss token nkey worker mute
+via      operation             open nobody wrong boss token nkey worker mute
 nats     connect               +    x      x     +    +     +    +      +
 nats     publish work.a        +    x      x     +    +     +    +      -
 nats     publish work.secret   +    x      x     +    +     +    -      -
@@ -358,9 +358,9 @@ async fn permissions_are_the_same_on_every_listener() {
         .collect();
     let (mut wrong, mut cells) = (Vec::new(), 0);
     for row in rows {
-        let (door, rest) = row.split_at(9);
+        let (interface, rest) = row.split_at(9);
         let (operation, expected) = rest.split_at(22);
-        let (door, operation) = (door.trim(), operation.trim());
+        let (interface, operation) = (interface.trim(), operation.trim());
         let expected: Vec<char> = expected.chars().filter(|c| !c.is_whitespace()).collect();
         assert_eq!(expected.len(), who.len(), "{row}");
         for (who, expected) in who.iter().zip(expected) {
@@ -372,7 +372,7 @@ async fn permissions_are_the_same_on_every_listener() {
             } else {
                 &mut closed
             };
-            let outcome = match door {
+            let outcome = match interface {
                 "nats" => by_nats(server, who, operation).await,
                 "http" => by_http(server, who, operation).await,
                 "mcp" => by_mcp(server, who, operation).await,
@@ -381,7 +381,7 @@ async fn permissions_are_the_same_on_every_listener() {
             cells += 1;
             if outcome != expected {
                 wrong.push(format!(
-                    "{who} by {door}: {operation}: {outcome} and not {expected}"
+                    "{who} by {interface}: {operation}: {outcome} and not {expected}"
                 ));
             }
         }

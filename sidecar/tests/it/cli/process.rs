@@ -195,7 +195,7 @@ impl Node {
         command.args(["--log-format", "json"]);
         let running = Running::start(command);
         let line: Value = serde_json::from_str(&running.says("listening")).unwrap();
-        let addr = |door: &str| line[door].as_str().unwrap().to_owned();
+        let addr = |listener: &str| line[listener].as_str().unwrap().to_owned();
         let (client, http) = (addr("client"), addr("http"));
         Self {
             running,

@@ -108,12 +108,12 @@ async fn unix_socket_in_use_and_other_files_are_not_replaced() {
 async fn unix_socket_of_another_process_is_not_removed() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("tidings.sock");
-    let door = UnixSocketListener::bind(&path, FileMode::OWNER)
+    let listener = UnixSocketListener::bind(&path, FileMode::OWNER)
         .await
         .unwrap();
     std::fs::remove_file(&path).unwrap();
     let _other = UnixListener::bind(&path).unwrap();
-    drop(door);
+    drop(listener);
     assert!(path.exists());
 }
 

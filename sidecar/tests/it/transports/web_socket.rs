@@ -167,11 +167,7 @@ async fn websocket_clients_connect_over_http_and_over_their_own_listener() {
     }
     let stream = TcpStream::connect(http).await.unwrap();
     let elsewhere = Socket::ask(stream, "/v1/nodes", "").await;
-    assert_eq!(
-        elsewhere.err(),
-        Some(200),
-        "what is no door for clients goes on as ever"
-    );
+    assert_eq!(elsewhere.err(), Some(200), "the other routes still work");
 }
 
 #[tokio::test]
