@@ -27,7 +27,7 @@ pub use checkup::{
     PeerCheckupAnswer, RenewalAnswer, WaitingClaimAnswer,
 };
 pub use claims::{ClaimEnd, ClaimNotice};
-pub use drain::{DrainAnswer, DrainJobs, DrainProgress, DrainStreams};
+pub use drain::{DrainJobs, DrainProgress, DrainStreams};
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };

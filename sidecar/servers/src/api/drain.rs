@@ -2,25 +2,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::{Node, NodeId};
 
-/// The progress of draining: the node sends its clients to other nodes before it leaves.
+/// The progress of draining: the node sends its clients and jobs to other nodes before it leaves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DrainAnswer {
+#[non_exhaustive]
+#[schemars(rename = "Drain")]
+pub struct DrainProgress {
     /// The node.
     pub node: NodeId,
     /// Whether it drains, or is about to.
     pub draining: bool,
     /// The number of clients that are still connected.
     pub clients: usize,
-}
-
-/// The progress of draining, including that of jobs and streams.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-#[schemars(rename = "Drain")]
-pub struct DrainProgress {
-    /// The node and its clients.
-    #[serde(flatten)]
-    pub drain: DrainAnswer,
     /// Its jobs. Every node reports them.
     pub jobs: Option<DrainJobs>,
     /// The streams that it waits for, or in the last event those that it has cut.

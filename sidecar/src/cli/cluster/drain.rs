@@ -41,9 +41,7 @@ pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     let answer = http
         .one::<DrainProgress>(Method::POST, &["v1", "drain"], &[], None)
         .await?;
-    answer.print(|DrainProgress { drain, .. }| {
-        format!("{} is draining; clients: {}\n", drain.node, drain.clients)
-    })?;
+    answer.print(|drain| format!("{} is draining; clients: {}\n", drain.node, drain.clients))?;
     let Some(events) = events else {
         return Ok(());
     };
@@ -80,7 +78,7 @@ async fn show_progress(mut events: Events) -> anyhow::Result<(DrainJobs, DrainSt
             return Ok((jobs, progress.streams));
         }
         let figures = (
-            progress.drain.clients,
+            progress.clients,
             jobs.running,
             jobs.pending,
             progress.streams,

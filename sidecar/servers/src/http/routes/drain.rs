@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::events;
-use crate::api::{DrainAnswer, DrainJobs, DrainProgress};
+use crate::api::{DrainJobs, DrainProgress};
 use crate::auth::ClientOrigin;
 use crate::callers::caller::Caller;
 use crate::http::error::Error;
@@ -121,11 +121,9 @@ fn require_loopback(origin: ClientOrigin) -> Result<(), Error> {
 fn progress(state: &HttpState, ended: bool) -> DrainProgress {
     let HttpState { node, clients, .. } = state;
     DrainProgress {
-        drain: DrainAnswer {
-            node: node.name().clone(),
-            draining: clients.is_draining() || clients.is_asked_to_drain(),
-            clients: clients.connected(),
-        },
+        node: node.name().clone(),
+        draining: clients.is_draining() || clients.is_asked_to_drain(),
+        clients: clients.connected(),
         jobs: Some(DrainJobs::of(node)),
         streams: match ended {
             true => clients.streams().cut(),
