@@ -36,7 +36,7 @@ mod token_bucket;
 
 pub use count::{Count, CountError};
 pub use recent::RecentCases;
-pub use time::{Time, TimeError, parse_duration};
+pub use time::{Time, TimeError, format_duration, format_timestamp, parse_duration};
 pub use token_bucket::TokenBucket;
 
 /// Runs the program in the README as a test.

@@ -1,7 +1,9 @@
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use jiff::fmt::friendly::SpanParser;
+use jiff::{SpanRelativeTo, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A duration from `MIN` to `MAX` milliseconds, both included. Its text form is
@@ -14,7 +16,10 @@ pub struct Time<const MIN: u64, const MAX: u64>(Duration);
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum TimeError {
     /// The duration is too short or too long.
-    #[error("{} is not within {} to {}", human(.value), human(.min), human(.max))]
+    #[error(
+        "{} is not within {} to {}",
+        format_duration(*.value), format_duration(*.min), format_duration(*.max)
+    )]
     OutOfBounds {
         /// The rejected duration.
         value: Duration,
@@ -25,7 +30,7 @@ pub enum TimeError {
     },
     /// The text is not a duration.
     #[error("{0:?} is not a time, such as 250ms or 1m 30s")]
-    Text(String, #[source] humantime::DurationError),
+    Text(String),
     /// The text has the unit `M`, which some programs read as minutes and others as months.
     #[error("the M in {0:.80} is ambiguous; write `m` for minutes, or `months`")]
     AmbiguousUnit(String),
@@ -46,10 +51,86 @@ pub fn parse_duration(text: &str) -> Result<Duration, TimeError> {
             date.replace('m', "M") + time
         }
         None if units.any(|unit| unit == "M") => return Err(TimeError::AmbiguousUnit(text.into())),
-        None if lower == "now" => return Ok(Duration::ZERO),
         None => lower.trim_prefix("in ").to_owned(),
     };
-    humantime::parse_duration(&plain).map_err(|source| TimeError::Text(text.into(), source))
+    match plain == "0" || lower == "now" {
+        true => Ok(Duration::ZERO),
+        false => sum_of_terms(&plain).ok_or_else(|| TimeError::Text(text.into())),
+    }
+}
+
+/// Adds up terms such as `90s` and `1.5 days`. jiff gets each number and unit separately, because
+/// signed policies may have what it refuses in a whole text: fractions of days, and units in any order.
+fn sum_of_terms(mut text: &str) -> Option<Duration> {
+    let mut sum = Duration::ZERO;
+    loop {
+        let (number, rest) = text.split_at(text.find(char::is_alphabetic)?);
+        text = rest.trim_start_matches(char::is_alphabetic);
+        let unit = length_of_unit(&rest[..rest.len() - text.len()])?;
+        // jiff would also take signs, and would read `1,000` as one.
+        let mut number = number.replace(char::is_whitespace, "");
+        if number.contains(|sign: char| !sign.is_ascii_digit() && sign != '.') {
+            return None;
+        }
+        // jiff reads up to nine decimals.
+        number.truncate(number.find('.').map_or(usize::MAX, |point| point + 10));
+        let seconds = PARSER.parse_unsigned_duration(number + "s").ok()?;
+        let nanos = seconds.as_nanos().checked_mul(unit.as_nanos())? / 1_000_000_000;
+        let term = (nanos <= Duration::MAX.as_nanos()).then(|| Duration::from_nanos_u128(nanos));
+        sum = sum.checked_add(term?)?;
+        if text.trim().is_empty() {
+            return Some(sum);
+        }
+    }
+}
+
+fn length_of_unit(name: &str) -> Option<Duration> {
+    let name = if name == "M" { "month" } else { name };
+    match PARSER.parse_span(format!("1{name}")).ok()? {
+        one if one.get_years() == 1 => Some(YEAR),
+        one if one.get_months() == 1 => Some(MONTH),
+        one => {
+            let length = one.to_duration(SpanRelativeTo::days_are_24_hours());
+            length.ok()?.try_into().ok()
+        }
+    }
+}
+
+/// Writes a duration as in `250ms` or `2days 1h 30m`. [`parse_duration`] reads it back exactly.
+pub fn format_duration(duration: Duration) -> String {
+    // Schedules and signed policies store this form. jiff's printer has other names, and no days.
+    let units = [
+        (YEAR, "year", "s"),
+        (MONTH, "month", "s"),
+        (Duration::from_hours(24), "day", "s"),
+        (Duration::from_hours(1), "h", ""),
+        (Duration::from_mins(1), "m", ""),
+        (Duration::from_secs(1), "s", ""),
+        (Duration::from_millis(1), "ms", ""),
+        (Duration::from_micros(1), "us", ""),
+        (Duration::from_nanos(1), "ns", ""),
+    ];
+    let mut rest = duration.as_nanos();
+    let mut terms = Vec::new();
+    for (unit, name, plural) in units {
+        match rest / unit.as_nanos() {
+            0 => {}
+            1 => terms.push(format!("1{name}")),
+            count => terms.push(format!("{count}{name}{plural}")),
+        }
+        rest %= unit.as_nanos();
+    }
+    match terms.is_empty() {
+        true => "0s".into(),
+        false => terms.join(" "),
+    }
+}
+
+/// Writes a point in time as RFC 3339 in UTC, with up to nine `decimals` of a second. The format
+/// ends in the year 9999, and so do later times.
+pub fn format_timestamp(time: SystemTime, decimals: usize) -> String {
+    let time = Timestamp::try_from(time).unwrap_or(Timestamp::MAX);
+    format!("{time:.decimals$}")
 }
 
 impl<const MIN: u64, const MAX: u64> Time<MIN, MAX> {
@@ -107,19 +188,21 @@ impl<const MIN: u64, const MAX: u64> From<Time<MIN, MAX>> for Duration {
 
 impl<const MIN: u64, const MAX: u64> fmt::Display for Time<MIN, MAX> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&human(&self.0), f)
+        f.write_str(&format_duration(self.0))
     }
 }
 
 impl<const MIN: u64, const MAX: u64> fmt::Debug for Time<MIN, MAX> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&human(&self.0), f)
+        f.write_str(&format_duration(self.0))
     }
 }
 
-fn human(duration: &Duration) -> humantime::FormattedDuration {
-    humantime::format_duration(*duration)
-}
+static PARSER: SpanParser = SpanParser::new();
+/// 365.25 days.
+const YEAR: Duration = Duration::from_secs(31_557_600);
+/// 30.44 days.
+const MONTH: Duration = Duration::from_secs(2_630_016);
 
 #[cfg(test)]
 mod tests {
@@ -139,6 +222,37 @@ mod tests {
                 prop_assert_eq!(serde_json::from_str::<Time<10, 20>>(&text).unwrap(), time);
             }
         }
+
+        #[test]
+        fn every_duration_is_read_as_it_was_written(duration: Duration) {
+            prop_assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));
+        }
+    }
+
+    #[test]
+    fn signs_commas_and_clock_times_are_refused() {
+        for text in [
+            "",
+            "5",
+            "s",
+            "-5s",
+            "+5s",
+            "5s ago",
+            "1,000s",
+            "17:30:00",
+            "1m 30",
+            "999999999999y",
+        ] {
+            assert_eq!(parse_duration(text), Err(TimeError::Text(text.into())));
+        }
+    }
+
+    #[test]
+    fn timestamp_is_cut_to_its_decimals_and_to_the_year_9999() {
+        let at = |ms| SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
+        assert_eq!(format_timestamp(at(1_900), 0), "1970-01-01T00:00:01Z");
+        assert_eq!(format_timestamp(at(1_000), 3), "1970-01-01T00:00:01.000Z");
+        assert!(format_timestamp(at(u64::MAX), 0).starts_with("9999-12-"));
     }
 
     #[test]
@@ -152,8 +266,16 @@ mod tests {
             ("PT0.5S", "500ms"),
             ("P1M2DT3M", "1month 2days 3m"),
             ("now", "0s"),
+            ("0", "0s"),
+            ("1.5d", "1day 12h"),
+            ("0.2500000000s", "250ms"),
+            ("30s 1m", "1m 30s"),
+            ("2 weeks", "14days"),
+            ("1 500 µs", "1ms 500us"),
+            ("2630016s", "1month"),
+            ("365.25 days", "1year"),
         ] {
-            assert_eq!(human(&parse_duration(text).unwrap()).to_string(), meant);
+            assert_eq!(format_duration(parse_duration(text).unwrap()), meant);
         }
     }
 

@@ -85,7 +85,7 @@ pub enum ConfigError {
     /// A time is too short for the value of another field.
     #[error(
         "{field} is {}, but must be at least {}, {because}",
-        humantime::format_duration(*.value), humantime::format_duration(*.min)
+        tidings_bounds::format_duration(*.value), tidings_bounds::format_duration(*.min)
     )]
     TooShort {
         /// The name of the field in a config file.

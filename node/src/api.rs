@@ -74,7 +74,7 @@ pub mod claims {
 
 /// The parts of a node's [`Config`](crate::Config) and of a session's mailbox.
 pub mod config {
-    pub use tidings_bounds::{Count, CountError, Time, TimeError, parse_duration};
+    pub use tidings_bounds::{Count, CountError, Time, TimeError, format_duration, parse_duration};
     pub use tidings_membership::Config as GossipConfig;
     pub use tidings_transport::{
         Config as LinksConfig, CongestionControl, Connecting, Net, Proxy, SystemNet, TcpOrigin,
@@ -128,6 +128,7 @@ pub mod errors {
 /// | run tasks that end with the node | [`Node::spawn`], [`spawn_draining`](Node::spawn_draining) |
 pub mod gateway {
     pub use tidings_bounds::accounts::{Account, Capacity, Charge, Refusal};
+    pub use tidings_bounds::format_timestamp;
     pub use tidings_membership::{
         CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError, ListenerWatch,
     };

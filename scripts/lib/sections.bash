@@ -4,6 +4,8 @@
 current='' note=''
 begun=$(now_ms)
 logs=$(mktemp -d)
+# Scripts that this one starts add to the same list.
+export UNCHECKED_LIST=${UNCHECKED_LIST:-$logs/unchecked}
 background=() # the process ids of the checks that `in_background` has started
 
 # Runs a check under a heading and records how long it takes. A failure anywhere within the
@@ -64,11 +66,19 @@ collect_all() {
     done
 }
 
+# Reports a check that cannot run here. The summary repeats the report.
+not_checked() { echo "NOT CHECKED: $1" | tee -a "$UNCHECKED_LIST" >&2; }
+
 summarise() {
+    local checks='all checks'
     collect_all
     printf '\n'
     cat "$logs/times"
-    printf '%s: all checks passed in %d s.\n' "$script" $((($(now_ms) - begun) / 1000))
+    if [[ -e $UNCHECKED_LIST ]]; then
+        cat "$UNCHECKED_LIST"
+        checks='the other checks'
+    fi
+    printf '%s: %s passed in %d s.\n' "$script" "$checks" $((($(now_ms) - begun) / 1000))
 }
 
 name_failure() {

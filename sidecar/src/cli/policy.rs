@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use tidings::config::{Net, SystemNet};
+use tidings::gateway::format_timestamp;
 use tidings::identity::Document;
 use tidings::policy::SignedPolicy;
 use tidings_servers::join::Issuer;
@@ -193,7 +194,7 @@ async fn show(args: &ShowArgs) -> anyhow::Result<()> {
     output::write_stdout(format!(
         "# cluster {}, version {version}, signed {}\n{rules}",
         output::printable(&cluster),
-        humantime::format_rfc3339_seconds(signed),
+        format_timestamp(signed, 0),
     ))
 }
 

@@ -29,7 +29,8 @@ impl Message {
 
     /// Returns when the message was published, by the clock of its node, if it was read from the history.
     pub fn time(&self) -> Option<SystemTime> {
-        humantime::parse_rfc3339(self.headers.get_for_node(TIME)?).ok()
+        let time: jiff::Timestamp = self.headers.get_for_node(TIME)?.parse().ok()?;
+        time.try_into().ok()
     }
 
     /// Returns the kind of notice, or none if this is a published message.
@@ -63,10 +64,7 @@ impl Notice {
 
 /// Adds the headers of a message from the history.
 pub(super) fn add_headers(headers: &mut Headers, time_us: u64, cursor: &Cursor) {
-    let time = UNIX_EPOCH + Duration::from_micros(time_us.min(TIME_US_MAX));
-    let time = humantime::format_rfc3339_millis(time);
+    let time = UNIX_EPOCH + Duration::from_micros(time_us);
+    let time = tidings_bounds::format_timestamp(time, 3);
     headers.prepend(format_args!("{CURSOR}: {cursor}\r\n{TIME}: {time}"));
 }
-
-/// The end of the year 9999, after which RFC 3339 has no times.
-const TIME_US_MAX: u64 = 253_402_300_799_000_000;

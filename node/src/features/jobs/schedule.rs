@@ -195,7 +195,7 @@ impl Schedule {
         let times = match &self.times {
             Times::Every { interval_ms } => format!(
                 "every {}",
-                humantime::format_duration(Duration::from_millis(*interval_ms))
+                tidings_bounds::format_duration(Duration::from_millis(*interval_ms))
             ),
             Times::Cron { expression, zone } => format!("{expression} in {zone}"),
         };

@@ -88,7 +88,7 @@ impl Message {
 
     /// Like [`kept`](Self::kept), but the message expires after a time from 1 ms to 30 days.
     pub fn kept_for(mut self, time: Duration) -> Self {
-        let time = humantime::format_duration(time).to_string();
+        let time = tidings_bounds::format_duration(time);
         self.headers.set(KEEP_HEADER, &time);
         self
     }

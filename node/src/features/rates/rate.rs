@@ -68,7 +68,7 @@ impl FromStr for Rate {
 
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let period = humantime::format_duration(self.period).to_string();
+        let period = tidings_bounds::format_duration(self.period);
         let period = match &*period {
             "1s" => "s",
             "1m" => "min",

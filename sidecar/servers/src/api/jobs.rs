@@ -377,7 +377,9 @@ impl fmt::Display for JobScheduleAnswer {
             &self.cron,
             &self.zone,
         ) {
-            (Some(interval), ..) => write!(f, ": every {}", humantime::format_duration(interval)),
+            (Some(interval), ..) => {
+                write!(f, ": every {}", tidings::config::format_duration(interval))
+            }
             (None, Some(cron), Some(zone)) => write!(f, ": {cron} in {zone}"),
             _ => Ok(()),
         }

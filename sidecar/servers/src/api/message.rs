@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidings::gateway::format_timestamp;
 use tidings::{Message, Sender};
 
 /// A message.
@@ -82,9 +83,7 @@ impl MessageEvent {
     pub(crate) fn new(message: &Message) -> Self {
         Self {
             message: MessageResult::new(message),
-            time: message
-                .time()
-                .map(|time| humantime::format_rfc3339_millis(time).to_string()),
+            time: message.time().map(|time| format_timestamp(time, 3)),
             cursor: message.cursor().map(Into::into),
         }
     }

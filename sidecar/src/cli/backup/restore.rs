@@ -11,6 +11,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use tidings::backup::{HISTORY_IS_INCOMPLETE, merge_stores, prepare_restored};
 use tidings::config::{Net, SystemNet};
+use tidings::gateway::format_timestamp;
 use tidings::jobs::count_unfinished;
 use tidings_servers::join::Issuer;
 use tidings_servers::tls::files;
@@ -241,7 +242,7 @@ fn report(
     start: &str,
     has_found_peer: bool,
 ) -> anyhow::Result<()> {
-    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + backed_up);
+    let time = format_timestamp(UNIX_EPOCH + backed_up, 0);
     let mut text = format!("The node is restored as it was at {time}.\n");
     if has_found_peer {
         text += "Its jobs and schedules are left out, because a peer still runs and has their present state. If the \

@@ -339,7 +339,7 @@ impl Client {
         let sid = self.subscriptions;
         // A role may forbid both the inbox and the request, and each refusal is an error of its own.
         self.flush().await?;
-        let wait = humantime::format_duration(limit).to_string();
+        let wait = tidings::config::format_duration(limit);
         let request = Message::new("$TIDINGS.barrier".parse()?, wait);
         let answer = self.request(request, &reply, limit).await;
         self.unsubscribe(sid, None).await?;

@@ -59,7 +59,7 @@ pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
         }
     };
     let Ok(ended) = timeout(args.timeout, end).await else {
-        let wait = humantime::format_duration(args.timeout);
+        let wait = tidings::config::format_duration(args.timeout);
         bail!("the node still answers after {wait}");
     };
     ended

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
+use tidings::gateway::format_timestamp;
 use tidings::jobs::{JobId, JobState};
 use tidings_servers::api::{JobAnswer, JobBytes, JobRunsAnswer};
 
@@ -120,10 +121,7 @@ pub(super) fn worker(job: &JobAnswer) -> Option<String> {
 
 /// Formats milliseconds since the Unix epoch as a time in UTC.
 pub(super) fn time(unix_ms: u64) -> String {
-    /// The format ends with the year 9999.
-    const UNIX_MS_MAX: u64 = 253_402_300_799_000;
-    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(UNIX_MS_MAX));
-    humantime::format_rfc3339_seconds(time).to_string()
+    format_timestamp(UNIX_EPOCH + Duration::from_millis(unix_ms), 0)
 }
 
 fn payload_start(job: &JobAnswer) -> Option<String> {

@@ -162,12 +162,8 @@ fn print_rules(answer: &HistoryRulesAnswer, as_json: bool) -> anyhow::Result<()>
         &["TOPIC", "LAST", "FOR"],
         &answer.rules,
         |rule| {
-            let time = humantime::format_duration(Duration::from_secs(rule.time_s));
-            vec![
-                rule.topic.to_string(),
-                rule.last.to_string(),
-                time.to_string(),
-            ]
+            let time = tidings::config::format_duration(Duration::from_secs(rule.time_s));
+            vec![rule.topic.to_string(), rule.last.to_string(), time]
         },
     ))
 }

@@ -64,7 +64,7 @@ pub(crate) async fn request(args: RequestArgs) -> anyhow::Result<()> {
     match timeout(args.timeout, answers).await {
         Ok(answered) => answered?,
         Err(_) => {
-            let wait = humantime::format_duration(args.timeout);
+            let wait = tidings::config::format_duration(args.timeout);
             failures.push(match count {
                 0 => format!("no answer on {topic} within {wait}"),
                 _ => format!("only {count} of {} answers within {wait}", args.count),

@@ -5,11 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::{Args, Subcommand};
-use humantime::format_duration;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
-use tidings::config::parse_duration;
+use tidings::config::{format_duration, parse_duration};
 use tidings::streams::{StreamEnd, StreamId};
 use tidings::{Message, Topic};
 use tokio::io::{AsyncReadExt, stdin};
@@ -116,7 +115,7 @@ async fn write(args: WriteArgs) -> anyhow::Result<()> {
     let mut node = connect(args.client, RetryArgs::default()).await?;
     let mut options = json!({});
     if let Some(time) = args.wait_for_reader {
-        options["wait_for_reader"] = format_duration(time).to_string().into();
+        options["wait_for_reader"] = format_duration(time).into();
     }
     let opened: Opened = match args.name {
         None => ask(&mut node, "$TIDINGS.stream.open", options.to_string()).await?,

@@ -203,7 +203,7 @@ impl Connection {
 fn silence(timeout: Duration) -> anyhow::Error {
     anyhow!(
         "the node has not answered for {}; it may be frozen, or its disk may hang. It may still carry out the request",
-        humantime::format_duration(timeout)
+        tidings::config::format_duration(timeout)
     )
 }
 

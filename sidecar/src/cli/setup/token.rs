@@ -3,8 +3,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
-use humantime::format_duration;
 use tidings::NodeId;
+use tidings::config::format_duration;
 use tidings_servers::join::{Issuer, Offer, Token};
 
 use super::addresses;

@@ -142,7 +142,8 @@ fn node_in_kubernetes_has_known_settings_and_the_name_of_its_pod() {
     let identity = Identity::load(certificates.as_ref()).unwrap();
     assert_eq!(identity.name().as_str(), POD);
 
-    let time = |value: &toml::Value| humantime::parse_duration(value.as_str().unwrap()).unwrap();
+    let time =
+        |value: &toml::Value| tidings::config::parse_duration(value.as_str().unwrap()).unwrap();
     let gateway = &settings["gateway"];
     let leaving = time(&gateway["lame_duck_grace"])
         + time(&gateway["lame_duck_duration"])

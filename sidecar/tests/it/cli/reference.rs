@@ -224,7 +224,7 @@ fn in_words(value: &Value) -> Vec<String> {
             let sizes = units.map(|(size, unit)| format!("{} {unit}", number / size));
             sizes.chain([with_commas(number)]).collect()
         }
-        Value::String(time) if humantime::parse_duration(time).is_ok() => {
+        Value::String(time) if tidings::config::parse_duration(time).is_ok() => {
             let (number, unit) = time.split_at(time.find(char::is_alphabetic).unwrap());
             vec![format!(
                 "{number} {}",

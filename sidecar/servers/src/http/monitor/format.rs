@@ -4,10 +4,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
+use tidings::gateway::format_timestamp;
 
 /// Formats a point in time, given since the Unix epoch, as RFC 3339.
 pub(super) fn format_time(unix: Duration) -> String {
-    humantime::format_rfc3339_nanos(UNIX_EPOCH + unix).to_string()
+    format_timestamp(UNIX_EPOCH + unix, 9)
 }
 
 /// Formats a duration as the NATS server does: `2d3h4m5s`, without leading zeros.

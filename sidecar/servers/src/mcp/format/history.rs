@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidings::gateway::format_timestamp;
 use tidings::history::HistoryPage;
 use tidings::{Message, Pattern, Scope, Sender};
 
@@ -128,9 +129,7 @@ impl ShortMessage {
         let encoding = encoding_of(&message.payload);
         let mut short = Self {
             topic: Some(message.topic.to_string()).filter(|topic| topic != pattern.as_str()),
-            time: message
-                .time()
-                .map(|time| humantime::format_rfc3339_seconds(time).to_string()),
+            time: message.time().map(|time| format_timestamp(time, 0)),
             identity: identity.unwrap_or(Sender::UNVERIFIED).into(),
             agent: sender.and_then(|sender| sender.agent.as_ref().map(ToString::to_string)),
             payload: String::new(),

@@ -409,7 +409,7 @@ impl Attempt {
             }
             Some(Outcome::Failed { error, traceback }) => (".fail", error, traceback),
             Some(Outcome::RetryAfter(delay, _)) => {
-                let delay = humantime::format_duration(delay.get()).to_string();
+                let delay = tidings::config::format_duration(delay.get());
                 output::write_stderr(format_args!("job {id} is retried after {delay}"));
                 release.headers = Headers::default().with("Tidings-After", &delay)?;
                 return Ok(release);

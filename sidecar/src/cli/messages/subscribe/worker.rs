@@ -85,7 +85,10 @@ impl WorkerArgs {
             if let Err(problem) = &result {
                 let next = match self.retries {
                     0 => "giving up".to_owned(),
-                    _ => format!("trying again in {}", humantime::format_duration(pause)),
+                    _ => format!(
+                        "trying again in {}",
+                        tidings::config::format_duration(pause)
+                    ),
                 };
                 output::write_stderr(format_args!(
                     "the program failed for a message on {} ({problem}); {next}",
