@@ -115,27 +115,14 @@ fn describe_wrong_type(problem: &str) -> Option<String> {
 
 /// Decodes UTF-8, and UTF-16 with a byte-order mark. All kinds of line ends become `\n`.
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf_16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks(2);
-        let units = units.map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
-        char::decode_utf16(units)
-            .collect::<Result<String, _>>()
-            .ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, bytes @ ..] | bytes => String::from_utf8(bytes.to_vec()).ok(),
-    };
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     // UTF-16 without a byte-order mark has a zero beside each letter.
-    match text.filter(|text| !text.contains('\0')) {
-        Some(text) => Ok(text.replace("\r\n", "\n").replace('\r', "\n")),
-        None => {
-            let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-            let line = 1 + valid.matches('\n').count();
-            Err(format!("line {line} is not UTF-8; save the file as UTF-8"))
-        }
+    if is_malformed || text.contains('\0') {
+        let mut valid = text.split([char::REPLACEMENT_CHARACTER, '\0']);
+        let line = 1 + valid.next().unwrap_or_default().matches('\n').count();
+        return Err(format!("line {line} is not UTF-8; save the file as UTF-8"));
     }
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Names a frequent cause of an error in this line of a text.

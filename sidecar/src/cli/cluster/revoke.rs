@@ -1,4 +1,3 @@
-use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
@@ -16,6 +15,7 @@ use tidings_servers::api::RevocationAnswer;
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output::first_of;
 use crate::cli::release_0_6;
+use crate::settings::file::read_text;
 
 /// End a user's connections on all nodes, and keep the user's present tokens out
 ///
@@ -52,7 +52,7 @@ pub(crate) struct RevokeArgs {
 
 pub(crate) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     let path = args.key_file.display();
-    let key = fs::read_to_string(&args.key_file).with_context(|| format!("cannot read {path}"))?;
+    let key = read_text(&args.key_file)?;
     let token = sign(&claims(args), key.trim(), args.algorithm).with_context(|| {
         format!("cannot sign with {path}; it needs a secret or an unencrypted private key that fits the algorithm")
     })?;

@@ -435,6 +435,29 @@ async fn nats_client_passes_a_revocation_on() {
 }
 
 #[test]
+fn secret_file_that_admits_users_also_revokes_them() {
+    let directory = TempDir::new().unwrap();
+    let file = path(&directory, "secret");
+    let saved = format!("\u{feff}{}\r\n", "s".repeat(32));
+    fs::write(&file, &saved).unwrap();
+    let data_dir = format!("data_dir = '{}'\n", path(&directory, "data"));
+    let site = Site::start(&(data_dir + &key(&format!("secret_file = '{file}'")) + BACKEND));
+    let command = [
+        "revoke",
+        "ann",
+        "--http",
+        &site.node.http,
+        "--key-file",
+        &file,
+    ];
+    assert_has(&printed(&command), "user:ann");
+
+    let utf_16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&file, utf_16).unwrap();
+    assert_has(&printed(&command), "user:ann");
+}
+
+#[test]
 fn command_signs_a_revocation_with_each_kind_of_key() {
     let rsa = fs::read_to_string("../identity/tests/files/rsa2048-key.pem").unwrap();
     let generate = |algorithm| rcgen::KeyPair::generate_for(algorithm).unwrap();
