@@ -1,18 +1,15 @@
-mod exceptions;
-
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use hyper_util::client::proxy::matcher::Matcher;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use tidings_bounds::address::{Address, AddressError, AddressRules, Scheme, unquoted};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use self::exceptions::Exceptions;
 
 /// An HTTP proxy that opens TCP connections on request: `http://user:password@host:port`.
 ///
@@ -21,8 +18,8 @@ use self::exceptions::Exceptions;
 #[serde(try_from = "String", into = "String")]
 pub struct Proxy {
     address: Address,
-    /// Only the proxy of the environment has exceptions.
-    exceptions: Option<Exceptions>,
+    /// Hosts in the form of `NO_PROXY`. Only the proxy of the environment has exceptions.
+    exceptions: Option<String>,
     /// The `host:port` that `CONNECT` names instead of the target's address.
     target_name: Option<String>,
 }
@@ -49,7 +46,7 @@ impl Proxy {
         };
         let exceptions = first(["no_proxy", "NO_PROXY"]).unwrap_or_default();
         Ok(Some(Self {
-            exceptions: Some(Exceptions::new(&exceptions)),
+            exceptions: Some(format!("{LOOPBACK},{}", unquoted(&exceptions))),
             ..url.parse()?
         }))
     }
@@ -76,8 +73,12 @@ impl Proxy {
 
     /// Returns whether the proxy may be asked for this `host:port`.
     pub(crate) fn serves(&self, target: &str) -> bool {
-        let exceptions = self.exceptions.as_ref();
-        !exceptions.is_some_and(|exceptions| exceptions.contain(target))
+        self.exceptions.as_ref().is_none_or(|exceptions| {
+            let matcher = Matcher::builder().https(self.host_and_port());
+            let matcher = matcher.no(exceptions).build_lossy();
+            let target = format!("https://{target}").parse();
+            target.is_ok_and(|target| matcher.intercept(&target).is_some())
+        })
     }
 
     /// Returns a proxy that asks for this `host:port`, whichever address it is told to connect to.
@@ -117,6 +118,7 @@ impl Proxy {
         connected.map_err(|error| io::Error::new(error.kind(), format!("proxy {self}: {error}")))
     }
 
+    /// hyper-util's tunnel would hide the status, which tells a refusal from an unreachable target.
     async fn request(&self, target: SocketAddr) -> io::Result<TcpStream> {
         let target = SocketAddr::new(target.ip().to_canonical(), target.port());
         let target = self
@@ -195,12 +197,32 @@ const RULES: AddressRules = AddressRules {
     is_server: true,
     example: "http://proxy.example:3128",
 };
+const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 100;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn proxy_of_the_environment_spares_loopback_and_the_hosts_in_no_proxy() {
+        for (list, spared, served) in [
+            ("", "127.0.0.2:1", "hub:1"),
+            ("", "[::1]:1", "[fd00::1]:1"),
+            (",", "LocalHost:1", "hub.:1"),
+            ("'a, .Corp.example'", "n1.corp.example:1", "example:1"),
+            ("10.0.0.0/8", "10.1.2.3:1", "11.0.0.1:1"),
+        ] {
+            let proxy = Proxy::from_variables(|name| match name {
+                "HTTPS_PROXY" => Some("[fd00::2]:1".into()),
+                "NO_PROXY" => Some(list.into()),
+                _ => None,
+            });
+            let proxy = proxy.unwrap().unwrap();
+            assert!(!proxy.serves(spared) && proxy.serves(served), "{list}");
+        }
+    }
 
     #[test]
     fn proxy_variables_are_read_as_people_write_them() {

@@ -54,7 +54,7 @@ fn node_without_dns_joins_links_and_renews_through_the_proxy_of_its_environment(
         join.env("HTTPS_PROXY", &proxy).env("no_proxy", no_proxy);
         join
     };
-    is_refused(join("corp, *.invalid"), "failed to lookup");
+    is_refused(join("corp, .invalid"), "failed to lookup");
     let laptop = Node::of(join("corp"));
     has_links(&laptop, 1);
     assert!(doctor_says(
