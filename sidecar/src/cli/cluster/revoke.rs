@@ -5,6 +5,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use jsonwebtoken::Algorithm::{self, ES256, ES384, EdDSA, HS256, RS256};
 use jsonwebtoken::{EncodingKey, Header};
+use pkcs8::{ObjectIdentifier, PrivateKeyInfoRef};
 use reqwest::Method;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
@@ -93,33 +94,34 @@ fn claims(args: &RevokeArgs) -> Value {
     claims
 }
 
-/// Signs with the first algorithm that the key fits. The defaults are those of a node.
 fn sign(claims: &Value, key: &str, algorithm: Option<Algorithm>) -> Option<String> {
-    let keys = interpretations(key)?;
-    let defaults = vec![HS256, EdDSA, ES256, ES384, RS256];
-    let algorithms = algorithm.map_or(defaults, |algorithm| vec![algorithm]);
-    algorithms.into_iter().find_map(|algorithm| {
-        let mut header = Header::new(algorithm);
-        header.typ = Some("revocation+jwt".into());
-        keys.iter()
-            .find_map(|key| jsonwebtoken::encode(&header, claims, key).ok())
+    let (key, default) = parse_key(key)?;
+    let mut header = Header::new(algorithm.unwrap_or(default));
+    header.typ = Some("revocation+jwt".into());
+    jsonwebtoken::encode(&header, claims, &key).ok()
+}
+
+/// Returns a secret or private key, and the algorithm that a node expects of it by default.
+fn parse_key(text: &str) -> Option<(EncodingKey, Algorithm)> {
+    if !text.contains("-----BEGIN") {
+        return Some((EncodingKey::from_secret(text.as_bytes()), HS256));
+    }
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok()?;
+    let der = key.secret_der();
+    if let PrivateKeyDer::Pkcs1(_) = key {
+        return Some((EncodingKey::from_rsa_der(der), RS256));
+    }
+    let info = PrivateKeyInfoRef::try_from(der).ok()?;
+    Some(match info.algorithm.oids().ok()? {
+        (RSA, _) => (
+            EncodingKey::from_rsa_der(info.private_key.as_bytes()),
+            RS256,
+        ),
+        (_, Some(P384)) => (EncodingKey::from_ec_der(der), ES384),
+        (_, Some(_)) => (EncodingKey::from_ec_der(der), ES256),
+        (_, None) => (EncodingKey::from_ed_der(der), EdDSA),
     })
 }
 
-/// Returns each kind of key that the text may be. Only signing shows which kind it is.
-fn interpretations(key: &str) -> Option<Vec<EncodingKey>> {
-    if !key.contains("-----BEGIN") {
-        return Some(vec![EncodingKey::from_secret(key.as_bytes())]);
-    }
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?;
-    let der = key.secret_der();
-    Some(vec![
-        EncodingKey::from_ed_der(der),
-        EncodingKey::from_ec_der(der),
-        EncodingKey::from_rsa_der(der),
-        EncodingKey::from_rsa_der(der.get(RSA_KEY_OFFSET..)?),
-    ])
-}
-
-/// Where PKCS #8 has the PKCS #1 form of an RSA key, which is the only form that the signer reads.
-const RSA_KEY_OFFSET: usize = 26;
+const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
+const P384: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.34");
