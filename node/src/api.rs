@@ -134,7 +134,7 @@ pub mod gateway {
     };
     pub use tidings_transport::{BudgetShare, Guest, TcpPath};
 
-    pub use crate::core::atomic_file::replace_file;
+    pub use crate::core::atomic_file::{replace_file, sync_directory};
     pub use crate::core::broker::parcels::Burst;
     pub use crate::features::calls::calling::CallError;
     pub use crate::features::calls::{Call, CallBody, Caller, Calls};

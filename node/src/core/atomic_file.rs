@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
+use std::io::ErrorKind::{InvalidInput, Unsupported};
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
@@ -46,10 +47,22 @@ fn replace_with_owner_of(model: &Path, path: &Path, bytes: &[u8], mode: u32) -> 
     };
     // A partial file would waste space on a disk that is already full.
     replace().inspect_err(|_| _ = fs::remove_file(&aside))?;
-    // Flush the parent too, because the directory may be new. Some file systems cannot flush
-    // directories, so errors are ignored.
+    // Sync the parent too, because the directory may be new. An error is ignored, because the
+    // file has its new content by now.
     for directory in std::path::absolute(path)?.ancestors().skip(1).take(2) {
-        let _ = File::open(directory).and_then(|directory| directory.sync_all());
+        let _ = sync_directory(directory);
     }
     Ok(())
+}
+
+/// Returns once the disk has the names in a directory, so that a new or renamed file survives a
+/// loss of power. Does nothing on a file system that cannot sync directories.
+///
+/// # Errors
+/// When the directory cannot be opened, or the disk fails.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    match File::open(path)?.sync_all() {
+        Err(error) if [InvalidInput, Unsupported].contains(&error.kind()) => Ok(()),
+        synced => synced,
+    }
 }

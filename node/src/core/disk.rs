@@ -11,6 +11,7 @@ use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use tidings_transport::Task;
 use tokio::task::spawn_blocking;
 
+use crate::core::atomic_file::sync_directory;
 use crate::core::file_owner::{create_dirs, explain_denial, open_or_create};
 
 /// The files in which a node stores jobs and history. By default they are in its data directory. A simulation
@@ -60,13 +61,6 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct Directory(pub(crate) PathBuf);
 
-impl Directory {
-    /// Some file systems cannot flush directories, so errors are ignored.
-    pub(crate) fn sync(&self) {
-        let _ = File::open(&self.0).and_then(|directory| directory.sync_all());
-    }
-}
-
 impl Disk for Directory {
     fn has(&self, name: &str) -> bool {
         self.0.join(name).exists()
@@ -79,7 +73,7 @@ impl Disk for Directory {
         let file = open_or_create(&path, 0o600).map_err(|error| explain_denial(&path, error))?;
         file.try_lock()?;
         // The file may be new.
-        self.sync();
+        let _ = sync_directory(&self.0);
         Ok(Box::new(SystemFile(file)))
     }
 

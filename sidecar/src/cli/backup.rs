@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use tidings::gateway::sync_directory;
 use tidings_servers::tls::files::PRIVATE;
 
 use crate::cli::archive::Extent;
@@ -94,8 +95,7 @@ fn write_to_file(args: &BackupArgs, files: &NodeFiles) -> anyhow::Result<String>
     let written = write(args, files, &file).and_then(|contents| {
         let placed = file.sync_all().and_then(|()| fs::rename(&draft, path));
         placed.with_context(problem)?;
-        // Some file systems cannot flush directories.
-        let _ = File::open(path.with_file_name(".")).and_then(|dir| dir.sync_all());
+        let _ = sync_directory(&path.with_file_name("."));
         Ok(contents)
     });
     written.inspect_err(|_| _ = fs::remove_file(&draft))

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::gateway::replace_file;
+use tidings::gateway::{replace_file, sync_directory};
 use tokio::task::JoinError;
 use tracing::warn;
 
@@ -114,18 +114,8 @@ impl Journal {
             .and_then(|()| file.sync_all());
         // A part of a line would count as damage once another line follows it.
         written.inspect_err(|_| _ = file.set_len(length))?;
-        // The file may be new. Some file systems cannot flush a directory.
-        match File::open(&self.directory)?.sync_all() {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::InvalidInput | ErrorKind::Unsupported
-                ) =>
-            {
-                Ok(())
-            }
-            flushed => flushed,
-        }
+        // The file may be new.
+        sync_directory(&self.directory)
     }
 }
 

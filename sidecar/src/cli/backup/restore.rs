@@ -11,7 +11,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use tidings::backup::{HISTORY_IS_INCOMPLETE, merge_stores, prepare_restored};
 use tidings::config::{Net, SystemNet};
-use tidings::gateway::format_timestamp;
+use tidings::gateway::{format_timestamp, sync_directory};
 use tidings::jobs::count_unfinished;
 use tidings_servers::join::Issuer;
 use tidings_servers::tls::files;
@@ -187,7 +187,7 @@ fn restore_place(
     create_dir(&settings_dir, 0o755)?;
     moving::move_file(&staged, &place.settings)
         .with_context(|| format!("cannot write {}", place.settings.display()))?;
-    sync_dir(&settings_dir);
+    sync_with_parent(&settings_dir);
     Ok(place.start_command())
 }
 
@@ -310,14 +310,14 @@ impl Owner {
             self.give(&entry?.path());
         }
         moving::move_selected(from, to, |_| true)?;
-        sync_dir(to);
+        sync_with_parent(to);
         Ok(())
     }
 }
 
-/// Some file systems cannot flush directories, so errors are ignored.
-fn sync_dir(dir: &Path) {
+/// Also syncs the parent, because the directory may be new.
+fn sync_with_parent(dir: &Path) {
     for dir in dir.ancestors().take(2) {
-        let _ = File::open(dir).and_then(|dir| dir.sync_all());
+        let _ = sync_directory(dir);
     }
 }

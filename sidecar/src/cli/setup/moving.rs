@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, lchown};
 use std::path::Path;
 
 use anyhow::Context;
+use tidings::gateway::sync_directory;
 
 use crate::cli::node_files::{INCARNATION, is_data};
 
@@ -50,7 +51,7 @@ pub(crate) fn move_file(from: &Path, to: &Path) -> io::Result<()> {
             fs::copy(from, to)?;
             copy_access(from, to)?;
             File::open(to)?.sync_all()?;
-            File::open(to.with_file_name("."))?.sync_all()?;
+            sync_directory(&to.with_file_name("."))?;
             fs::remove_file(from)
         }
         moved => moved,

@@ -21,6 +21,7 @@ use super::space::Space;
 use super::summary::Row;
 use super::tables::Tables;
 use super::{FILE, SERIAL_FORMAT, Store, contents, read_summary};
+use crate::core::atomic_file::sync_directory;
 use crate::core::disk::{Directory, Disk, DiskFile, SystemFile, open_when_free};
 use crate::core::questions::decode;
 use crate::features::jobs::id::JobId;
@@ -88,7 +89,7 @@ pub fn repair_store(data_dir: &Path) -> std::result::Result<StoreRepair, StoreRe
     if repair.is_err() {
         let _ = fs::remove_file(new_path);
     }
-    directory.sync();
+    let _ = sync_directory(&directory.0);
     Ok(repair?)
 }
 
