@@ -38,7 +38,7 @@ pub use issuer_signatures::crypto_provider;
 pub use names::{
     CLUSTER_NAME_BYTES_MAX, ClusterName, Incarnation, LABEL_BYTES_MAX, NameError, NodeId, NodeRun,
 };
-pub use pem_file::UnusableFile;
+pub use pem_file::{UnusableFile, read_pem};
 pub use policies::Policies;
 pub use renewable::Renewable;
 pub use revocation_list::{ForeignListError, RevocationList, RevocationListError};

@@ -1,6 +1,8 @@
 //! Reads PEM in the forms in which people save it.
 
 use std::borrow::Cow;
+use std::path::Path;
+use std::{fs, io};
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls_pki_types::pem::{Error, PemObject};
@@ -81,6 +83,15 @@ pub(crate) fn further_keys(bytes: &[u8]) -> Vec<PrivateKeyDer<'static>> {
     let text = text(bytes).unwrap_or_default();
     let keys = PrivateKeyDer::pem_slice_iter(text.as_bytes());
     keys.map_while(Result::ok).skip(1).collect()
+}
+
+/// Reads a PEM file as people save it, for example with a byte-order mark, indented, or as UTF-16.
+/// Returns a text that any parser of PEM reads whole.
+///
+/// # Errors
+/// When the file cannot be read.
+pub fn read_pem(path: &Path) -> io::Result<String> {
+    Ok(normalized(&String::from_utf8_lossy(&fs::read(path)?)))
 }
 
 /// Returns a PEM text whose markers all stand on a line of their own, as the parser requires.

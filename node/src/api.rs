@@ -161,7 +161,7 @@ pub mod identity {
         Authorities, Authority, AuthorityError, AuthorityKey, ClusterName, DamagedFile, Document,
         DocumentWatch, Documents, ForeignListError, IdentityError, LearnOutcome, NodeCertificate,
         Renewable, RevocationList, RevocationListError, RevocationWatch, Revocations, RevokeError,
-        Validity, ValidityError,
+        Validity, ValidityError, read_pem,
     };
 
     pub use crate::node::error::RenewError;

@@ -1,8 +1,8 @@
 use std::error::Error;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use rcgen::{KeyPair, PKCS_ED25519};
+use tidings::identity::read_pem;
 
 use super::hex::{Hex, PublicKey};
 use crate::tls::files::{self, FileError, NODE_KEY, PRIVATE};
@@ -40,7 +40,7 @@ impl NodeKey {
             files::write(tls_dir, &[(NODE_KEY, pem.as_bytes(), PRIVATE)], false)?;
         }
         let read = || {
-            let key = KeyPair::from_pem(&fs::read_to_string(&path)?)?;
+            let key = KeyPair::from_pem(&read_pem(&path)?)?;
             Ok(Self(Hex(key.public_key_raw().try_into()?)))
         };
         read().map_err(|error| NodeKeyError::Read(path, error))

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use tidings::gateway::replace_file;
-use tidings::identity::{Authority, AuthorityError, RevocationList, RevocationListError};
+use tidings::identity::{Authority, AuthorityError, RevocationList, RevocationListError, read_pem};
 
 /// The mode of a file that everybody may read.
 pub const PUBLIC: u32 = 0o644;
@@ -129,9 +129,7 @@ pub fn read_keys(directory: &Path) -> Result<Authority, FileError> {
     }
     let read = |name: &str| -> Result<String, FileError> {
         let path = directory.join(name);
-        let bytes = fs::read(&path).map_err(|error| FileError::ReadAuthority(path, error))?;
-        // PEM may also be saved as UTF-16, which remains readable this way.
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        read_pem(&path).map_err(|error| FileError::ReadAuthority(path, error))
     };
     Authority::from_pem(&read(CA)?, &read(CA_KEY)?)
         .map_err(|error| FileError::InvalidAuthority(directory.into(), error))

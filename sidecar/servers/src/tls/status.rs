@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tidings::Node;
-use tidings::identity::Authorities;
+use tidings::identity::{Authorities, read_pem};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -81,12 +81,9 @@ impl CertificateStatus {
 /// Returns the intermediate that expires first, because nodes check its dates, or else the root.
 fn authority_in(dir: &Path) -> Option<AuthorityAnswer> {
     let read = |name| {
-        Some(
-            CertificateDer::pem_file_iter(dir.join(name))
-                .ok()?
-                .map_while(Result::ok)
-                .collect::<Vec<_>>(),
-        )
+        let text = read_pem(&dir.join(name)).ok()?;
+        let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
+        Some(certificates.map_while(Result::ok).collect::<Vec<_>>())
     };
     let (chain, roots) = (read(NODE)?, read(CA)?);
     let end = |certificate: X509Certificate<'_>| certificate.validity().not_after.timestamp();

@@ -65,6 +65,19 @@ async fn a_client_is_greeted_in_plain_and_goes_on_with_tls() {
 }
 
 #[tokio::test]
+async fn certificate_and_key_may_have_a_byte_order_mark() {
+    let authority = Authority::new();
+    let tls = authority.tls();
+    for file in tls.cert.iter().chain(&tls.key) {
+        let text = std::fs::read_to_string(file).unwrap();
+        std::fs::write(file, format!("\u{feff}{text}")).unwrap();
+    }
+    let gate = gate(tls).await;
+    let client = upgraded(&gate, authority.client(None)).await;
+    client.unwrap().expect_served().await;
+}
+
+#[tokio::test]
 async fn both_versions_of_tls_are_spoken() {
     let authority = Authority::new();
     let gate = gate(authority.tls()).await;

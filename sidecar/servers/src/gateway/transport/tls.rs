@@ -12,7 +12,7 @@ use rustls::server::{
 };
 use rustls::{NamedGroup, RootCertStore, ServerConfig};
 use tidings::config::{Net, SystemNet};
-use tidings::identity::Validity;
+use tidings::identity::{Validity, read_pem};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -214,11 +214,7 @@ fn read(config: &TlsConfig) -> Result<Option<Loaded>, TlsError> {
     }
     let chain = certificates("cert", cert)?;
     let validity = chain.first().and_then(validity_of);
-    let key = PrivateKeyDer::from_pem_file(key).map_err(|source| TlsError::Read {
-        setting: "key",
-        path: key.clone(),
-        source,
-    })?;
+    let key = parse_pem("key", key, PrivateKeyDer::from_pem_slice)?;
     let mut provider = crate::tls::provider();
     let verifier = match &config.ca {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -268,11 +264,8 @@ fn certificates(
     setting: &'static str,
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let certificates: Vec<_> = read.map_err(|source| TlsError::Read {
-        setting,
-        path: path.to_owned(),
-        source,
+    let certificates: Vec<_> = parse_pem(setting, path, |text| {
+        CertificateDer::pem_slice_iter(text).collect()
     })?;
     if certificates.is_empty() {
         return Err(TlsError::Empty {
@@ -281,6 +274,20 @@ fn certificates(
         });
     }
     Ok(certificates)
+}
+
+fn parse_pem<T>(
+    setting: &'static str,
+    path: &Path,
+    parse: impl Fn(&[u8]) -> Result<T, pem::Error>,
+) -> Result<T, TlsError> {
+    let text = read_pem(path).map_err(pem::Error::Io);
+    text.and_then(|text| parse(text.as_bytes()))
+        .map_err(|source| TlsError::Read {
+            setting,
+            path: path.to_owned(),
+            source,
+        })
 }
 
 /// The first byte of a TLS handshake. No operation of the protocol begins with it.
