@@ -50,7 +50,7 @@ pub(crate) fn unsupported_key(der: &[u8]) -> Option<String> {
     }
 }
 
-/// The lengths of RSA keys that ring accepts.
+/// The lengths of RSA keys whose signatures aws-lc checks.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2_048..=8_192;
 
 const ED25519: &str = "1.3.101.112";

@@ -3,12 +3,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::RootCertStore;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls_pki_types::pem;
 
 use crate::certificate_facts::{is_self_signed, unsupported_key};
-use crate::issuer_signatures::ring_provider;
 use crate::pem_file::{self, ReadError, UnusableFile};
 use crate::signed_policy::SignedPolicy;
 use crate::subject::{Subject, SubjectError};
@@ -357,7 +357,7 @@ impl Identity {
         let (subject, validity) = Subject::with_validity(&chain[0])
             .map_err(|source| IdentityError::Subject { what, source })?;
         let first = key.private_key()?;
-        let (what, provider) = (key.0.to_owned(), ring_provider());
+        let (what, provider) = (key.0.to_owned(), default_provider());
         let certify = |der: &PrivateKeyDer<'_>| {
             CertifiedKey::from_der(chain.clone(), der.clone_key(), &provider)
         };

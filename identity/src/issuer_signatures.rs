@@ -7,33 +7,26 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use parking_lot::Mutex;
-use ring::digest::{Context, SHA256};
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm};
 
-/// Returns ring's cryptography for rustls, except that it verifies each signature on a certificate only
+/// Returns aws-lc's cryptography for rustls, except that it verifies each signature on a certificate only
 /// once. The signatures of handshakes are always verified.
 pub fn crypto_provider() -> CryptoProvider {
     // rustls takes only static references to algorithms.
     static ALGORITHMS: LazyLock<Vec<Remembering>> = LazyLock::new(|| {
-        let all = ring_provider().signature_verification_algorithms.all;
+        let all = default_provider().signature_verification_algorithms.all;
         all.iter().copied().map(Remembering::new).collect()
     });
     static REFERENCES: LazyLock<Vec<Algorithm>> =
         LazyLock::new(|| ALGORITHMS.iter().map(|one| one as Algorithm).collect());
 
-    let mut provider = ring_provider();
+    let mut provider = default_provider();
     provider.signature_verification_algorithms.all = &REFERENCES;
     provider
-}
-
-#[expect(
-    deprecated,
-    reason = "ring has no post-quantum algorithms, but is our only implementation of cryptography"
-)]
-pub(crate) fn ring_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
 }
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;

@@ -1,13 +1,10 @@
 use std::sync::Arc;
 
-use ::ring::rand::SystemRandom;
-use ::ring::signature::{Ed25519KeyPair, KeyPair};
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use rustls::SignatureScheme;
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs::{default_provider, sign};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::SigningKey;
-
-use crate::issuer_signatures::ring_provider;
 
 /// Signs with the key of a node's certificate.
 ///
@@ -66,10 +63,10 @@ impl Signer {
     /// When the system has no random numbers.
     pub fn delegate(&self) -> Result<(Self, [u8; 32]), SignError> {
         let failed = |_| SignError(None);
-        let pkcs8 = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).map_err(failed)?;
-        let pair = Ed25519KeyPair::from_pkcs8(pkcs8.as_ref()).map_err(|_| SignError(None))?;
+        let pair = Ed25519KeyPair::generate().map_err(failed)?;
+        let pkcs8 = pair.to_pkcs8().map_err(failed)?;
         let public_key = pair.public_key().as_ref().try_into();
-        let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(pkcs8.as_ref()));
+        let key = sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(pkcs8.as_ref()));
         let signer = Self {
             key: key.map_err(|error| SignError(Some(error)))?,
             chain: Arc::clone(&self.chain),
@@ -82,7 +79,7 @@ impl Signer {
     /// # Errors
     /// When the key fails, or no known signature scheme fits its kind.
     pub fn sign(&self, message: &[u8]) -> Result<Signature, SignError> {
-        let algorithms = ring_provider().signature_verification_algorithms;
+        let algorithms = default_provider().signature_verification_algorithms;
         let signer = self.key.choose_scheme(&algorithms.supported_schemes());
         let signer = signer.ok_or(SignError(None))?;
         let signed = signer.sign(message);

@@ -2,12 +2,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{RootCertStore, SignatureScheme};
 
-use crate::issuer_signatures::ring_provider;
 use crate::{ClusterName, Signature, Subject, SubjectError, Validity, crypto_provider};
 
 /// Checks certificates against the authorities of a cluster. Cheap to clone.
@@ -68,7 +68,7 @@ impl Trust {
             cluster,
             verifier: verifier(roots)?,
             past_verifier: verifier(past_roots)?,
-            algorithms: ring_provider().signature_verification_algorithms,
+            algorithms: default_provider().signature_verification_algorithms,
         })
     }
 

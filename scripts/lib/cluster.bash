@@ -23,6 +23,8 @@ readonly MAC='02:74:69:64:00:%02x' # the hardware address of a node, by its numb
 readonly NODES_MAX=200
 readonly AGREE_SECONDS=60 # how long `up` waits for equal views
 readonly FIRST_BUILD_SECONDS=510 # processor time to build the program and all its dependencies on an EPYC
+# As in .cargo/config.toml, which cargo does not read from another directory. It would then build aws-lc again.
+export AWS_LC_SYS_NO_JITTER_ENTROPY=${AWS_LC_SYS_NO_JITTER_ENTROPY:-1} AWS_LC_SYS_USE_SYSTEM=${AWS_LC_SYS_USE_SYSTEM:-0}
 readonly STOP_SECONDS=30 # how long a node may take to leave before it is killed
 
 die() {

@@ -190,6 +190,7 @@ async fn spread_description(here: &Node, there: &Node) -> Result<()> {
 
 fn request(node: &Node, method: Method, path: &str) -> Result<RequestBuilder> {
     let client = reqwest::Client::builder()
+        .tls_certs_only([])
         .no_proxy()
         .timeout(DEADLINE)
         .build()?;

@@ -63,7 +63,10 @@ struct StreamReader {
 
 impl StreamReader {
     async fn of(node: &Node, id: &str) -> Result<Self> {
-        let client = reqwest::Client::builder().no_proxy().build()?;
+        let client = reqwest::Client::builder()
+            .tls_certs_only([])
+            .no_proxy()
+            .build()?;
         let url = format!("http://{}/v1/streams/{id}", node.http);
         let response = client.get(url).send().await?.error_for_status()?;
         let text = String::new();

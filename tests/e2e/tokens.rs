@@ -39,7 +39,7 @@ const CHUNKS: usize = 10;
 
 fn sign(mut claims: Value) -> Result<String> {
     claims["exp"] = json!(UNIX_EPOCH.elapsed()?.as_secs() + 3_600);
-    let key = EncodingKey::from_secret(SECRET.as_bytes());
+    let key = EncodingKey::from_secret(SECRET.as_bytes())?;
     Ok(jsonwebtoken::encode(&Header::default(), &claims, &key)?)
 }
 
@@ -116,6 +116,7 @@ async fn inbox_serves_only_tokens_with_its_own_rights_on_every_node() -> Result<
     let call = async |node: usize, claims: &Value, tool: &str, arguments: Value| {
         let params = json!({ "name": tool, "arguments": arguments });
         let request = reqwest::Client::builder()
+            .tls_certs_only([])
             .no_proxy()
             .build()?
             .post(format!("http://{}/mcp", cluster.node(node)?.http))

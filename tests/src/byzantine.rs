@@ -19,6 +19,7 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Endpoint, IdleTimeout, TransportConfig, VarInt};
 use rustls::RootCertStore;
 use rustls::client::Resumption;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SigningKey;
@@ -59,7 +60,7 @@ impl ByzantineMember {
         let key = PrivateKeyDer::from_pem_file(file("node-key.pem"))?;
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(file("ca.pem"))?)?;
-        let provider = Arc::new(crate::tls_provider());
+        let provider = Arc::new(default_provider());
         let mut tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots)
@@ -93,7 +94,7 @@ impl ByzantineMember {
             topics: Vec::new(),
             cluster: cluster.name().to_owned(),
             endpoint,
-            key: rustls::crypto::ring::sign::any_supported_type(&key)?,
+            key: rustls::crypto::aws_lc_rs::sign::any_supported_type(&key)?,
             chain,
             links: AtomicU64::new(0),
         })

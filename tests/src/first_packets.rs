@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Endpoint};
 use rustls::RootCertStore;
+use rustls::crypto::aws_lc_rs::default_provider;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
@@ -116,7 +117,10 @@ impl Drop for Flood {
 }
 
 fn client_config() -> Result<ClientConfig> {
-    let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(crate::tls_provider()))
+    let mut provider = default_provider();
+    // The whole ClientHello then fits into the first packet, which thus costs the node a signature.
+    provider.kx_groups = vec![rustls::crypto::aws_lc_rs::kx_group::X25519];
+    let mut tls = rustls::ClientConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth();

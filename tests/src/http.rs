@@ -79,6 +79,7 @@ impl Http {
     /// Creates a client for the HTTP gateway at `address`, which has the form `host:port`.
     pub fn new(address: &str) -> Result<Self> {
         let client = reqwest::Client::builder()
+            .tls_certs_only([])
             .no_proxy()
             .timeout(DEADLINE)
             .build()?;

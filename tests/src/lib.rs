@@ -38,8 +38,3 @@ pub use raw_mcp::RawMcp;
 pub use traffic::{Outcome, Traffic, pairs};
 pub use usage::ProcessUsage;
 pub use wait::{DEADLINE, holds_for, in_time, wait_until};
-
-#[expect(deprecated, reason = "the node uses ring too")]
-fn tls_provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
-}

@@ -64,7 +64,7 @@ fn packaged(program: &str) -> Result<Command> {
 }
 
 /// Returns `cargo build` with the profile of the tests. It leaves out the variables that describe this
-/// test's package, because ring and its dependents would be rebuilt with them.
+/// test's package, because build scripts that read them, and their dependents, would be rebuilt with them.
 fn cargo_build() -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(repository());

@@ -161,8 +161,8 @@ const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(20);
 const INITIAL_ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 /// The number of connection attempts that may wait for the acceptor. quinn ignores further ones.
 const INCOMING_MAX: usize = 1024;
-/// The bytes that quinn buffers for one waiting attempt after its first packet, which is
-/// usually sent again.
+/// The bytes that quinn buffers for one waiting attempt after its first packet: the rest of
+/// the ClientHello, which takes two packets, and their repetitions.
 const INCOMING_BYTES_MAX: u64 = 8 << 10;
 /// The bytes that quinn buffers for all waiting attempts.
 const INCOMING_BYTES_TOTAL_MAX: u64 = 1 << 20;

@@ -1,8 +1,8 @@
 //! Builds valid and invalid gossip messages by hand, without code of the guard.
 
+use aws_lc_rs::digest::{SHA256, digest as hash};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
-use ring::digest::{SHA256, digest as hash};
 use tidings_identity::{Identity, Signer};
 
 use crate::exchange::test_node::{cluster, identity};

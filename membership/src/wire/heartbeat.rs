@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
 use tidings_identity::{NodeRun, SignError, Signer};
 use tokio::time::Instant;
 

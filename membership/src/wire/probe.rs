@@ -1,7 +1,7 @@
 //! The message with which nodes check on each other.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use chitchat::Serializable;
-use ring::digest::{SHA256, digest};
 use tidings_identity::{NodeId, NodeRun};
 
 use crate::wire::message_error::MessageError;

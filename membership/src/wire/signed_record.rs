@@ -5,10 +5,10 @@
 //! signature scheme as in TLS 1.3 (two bytes, high byte first), and the signature.
 //! [`SignedContent`] defines what is signed.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use chitchat::Serializable;
-use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use tidings_identity::{
     NodeRun, SignError, Signature, Signer, Subject, Validity, VerifiedCertificate,

@@ -27,8 +27,8 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use aws_lc_rs::hmac;
 use parking_lot::Mutex;
-use ring::hmac;
 use tidings::Scope;
 use tidings::access::Access;
 use tidings::policy::RateRule;

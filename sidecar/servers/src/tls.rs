@@ -9,11 +9,3 @@ pub(crate) mod file_watch;
 pub mod files;
 pub(crate) mod reload;
 pub(crate) mod status;
-
-#[expect(
-    deprecated,
-    reason = "ring has no post-quantum algorithms, but is our only implementation of cryptography"
-)]
-pub(crate) fn provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
-}

@@ -130,7 +130,7 @@ impl TestServer {
 
     fn request(&self, who: &str, method: &str, path: &str) -> reqwest::RequestBuilder {
         let url = format!("http://{}{path}", self.sidecar.http_addr().unwrap());
-        let client = reqwest::Client::builder().no_proxy();
+        let client = tidings_servers::tls::client::http_builder().no_proxy();
         let client = client.local_address(IpAddr::from(somewhere()));
         let client = client.build().unwrap();
         let request = client.request(method.parse().unwrap(), url);
@@ -506,7 +506,10 @@ async fn client_library_authenticates_and_sees_permission_errors() {
 async fn http_watch_ends_when_its_permission_is_withdrawn() {
     let server = TestServer::start(true).await;
     let url = format!("http://{}/v1/watch", server.sidecar.http_addr().unwrap());
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let client = tidings_servers::tls::client::http_builder()
+        .no_proxy()
+        .build()
+        .unwrap();
     let request = client.get(url).basic_auth("worker", Some("worker"));
     let mut watch = request.send().await.unwrap();
     assert_eq!(watch.status(), 200);

@@ -8,7 +8,7 @@ use crate::http::HttpServer;
 use crate::test_gateway::TestGateway;
 
 fn event_source(addr: std::net::SocketAddr) -> RequestBuilder {
-    let request = reqwest::Client::new().get(format!("http://{addr}/v1/topics/a/messages"));
+    let request = crate::http_client().get(format!("http://{addr}/v1/topics/a/messages"));
     request.header("accept", "text/event-stream")
 }
 
@@ -51,7 +51,7 @@ async fn pages_of_named_origins_may_read_and_nothing_else() {
         ("https://other.example", Method::GET, "a/messages", 403),
     ] {
         let url = format!("http://{addr}/v1/topics/{path}");
-        let request = reqwest::Client::new().request(method, url);
+        let request = crate::http_client().request(method, url);
         let request = request.header("origin", origin);
         let answer = request.header("sec-fetch-site", "cross-site").send().await;
         let answer = answer.unwrap();
@@ -79,7 +79,7 @@ async fn event_source_is_told_to_retry_while_all_connections_are_in_use() {
         while answers.len() < 2 {
             let request = match answers.len() {
                 0 => event_source(server.addr),
-                _ => reqwest::Client::new().get(&url),
+                _ => crate::http_client().get(&url),
             };
             answers.extend(request.send().await);
         }
@@ -94,7 +94,7 @@ async fn event_source_is_told_to_retry_while_all_connections_are_in_use() {
         );
     };
     tokio::select! {
-        answer = reqwest::Client::new().post(&url).header("tidings-wait-for", "acknowledged").send() => panic!("{answer:?}"),
+        answer = crate::http_client().post(&url).header("tidings-wait-for", "acknowledged").send() => panic!("{answer:?}"),
         () = refused => {}
     }
 }

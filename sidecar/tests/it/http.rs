@@ -40,7 +40,7 @@ impl HttpServer {
     }
 
     pub(crate) async fn get(&self, path: &str) -> (u16, String) {
-        let response = reqwest::get(format!("http://{}{path}", self.addr))
+        let response = crate::http_get(format!("http://{}{path}", self.addr))
             .await
             .unwrap();
         (response.status().as_u16(), response.text().await.unwrap())
@@ -151,7 +151,7 @@ async fn failed_http_request_gets_a_reason() {
         );
     }
     let url = format!("http://{}/v1/nodes", server.addr);
-    let response = reqwest::Client::new().post(url).send().await.unwrap();
+    let response = crate::http_client().post(url).send().await.unwrap();
     assert_eq!(response.status().as_u16(), 405);
 }
 
@@ -175,7 +175,7 @@ async fn metrics_count_delivered_and_lost_messages() {
     }
     inbox.recv().await.unwrap();
     let url = format!("http://{}/metrics", server.addr);
-    let response = reqwest::get(&url).await.unwrap();
+    let response = crate::http_get(&url).await.unwrap();
     let text = response.text().await.unwrap();
     for line in [
         "tidings_broadcasts_total 3",
@@ -207,7 +207,7 @@ async fn metrics_count_delivered_and_lost_messages() {
     assert_eq!(described.len(), families);
 
     drop((session, inbox));
-    let text = reqwest::get(&url).await.unwrap().text().await.unwrap();
+    let text = crate::http_get(&url).await.unwrap().text().await.unwrap();
     let lost = r#"tidings_messages_dropped_total{reason="session_ended"} 2"#;
     assert!(
         text.lines().any(|line| line == lost),
@@ -235,7 +235,7 @@ async fn long_lists_have_pages_with_links_to_the_next() {
     let pages = async |first: &str, key: &str| {
         let (mut path, mut sizes, mut seen) = (first.to_owned(), Vec::new(), Vec::new());
         loop {
-            let response = reqwest::get(format!("http://{}{path}", server.addr)).await;
+            let response = crate::http_get(format!("http://{}{path}", server.addr)).await;
             let response = response.unwrap();
             assert_eq!(response.headers()["content-type"], "application/json");
             let link = response.headers().get("link").cloned();
@@ -355,7 +355,7 @@ async fn incomplete_http_request_is_closed() {
 #[tokio::test]
 async fn topic_description_is_set_and_shown() {
     let server = HttpServer::start().await;
-    let client = reqwest::Client::new();
+    let client = crate::http_client();
     let put = async |path: &str, body: Value| {
         let url = format!("http://{}{path}", server.addr);
         let answer = client.put(url).json(&body).send().await.unwrap();

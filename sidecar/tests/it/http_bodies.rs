@@ -11,7 +11,7 @@ use crate::http::HttpServer;
 
 /// Describes the topic `kb` with this body, and returns the status and the answer.
 async fn describe(server: &HttpServer, body: impl Into<reqwest::Body>) -> (u16, Value) {
-    let request = reqwest::Client::new().put(format!("http://{}/v1/topics/kb", server.addr));
+    let request = crate::http_client().put(format!("http://{}/v1/topics/kb", server.addr));
     let request = request.header("content-type", "application/json");
     let response = request.body(body).send().await.unwrap();
     (response.status().as_u16(), response.json().await.unwrap())
@@ -22,7 +22,7 @@ async fn posted_body_keeps_its_encoding() {
     let server = HttpServer::start().await;
     let (session, mut inbox) = server.node.session(SessionOptions::default()).unwrap();
     session.subscribe(&"kb".parse().unwrap()).unwrap();
-    let request = reqwest::Client::new().post(format!("http://{}/v1/topics/kb", server.addr));
+    let request = crate::http_client().post(format!("http://{}/v1/topics/kb", server.addr));
     let request = request.header("content-encoding", "gzip");
     let response = request.body(vec![0x1f, 0x8b]).send().await.unwrap();
     assert_eq!(response.status().as_u16(), 200);

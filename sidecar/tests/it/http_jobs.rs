@@ -30,7 +30,10 @@ impl Script {
     }
 
     pub(crate) fn request(&self, method: &str, path: &str) -> RequestBuilder {
-        let client = reqwest::Client::builder().no_proxy().build().unwrap();
+        let client = tidings_servers::tls::client::http_builder()
+            .no_proxy()
+            .build()
+            .unwrap();
         let request = client.request(method.parse().unwrap(), format!("{}{path}", self.base));
         match self.token {
             Some(token) => request.bearer_auth(token),

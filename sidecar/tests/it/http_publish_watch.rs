@@ -29,7 +29,7 @@ impl HttpServer {
     }
 
     async fn post(&self, path: &str, headers: &[(&str, &str)], body: &str) -> (u16, Value) {
-        let mut request = reqwest::Client::new().post(format!("http://{}{path}", self.addr));
+        let mut request = crate::http_client().post(format!("http://{}{path}", self.addr));
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -39,7 +39,7 @@ impl HttpServer {
 
     async fn watch(&self, query: &str) -> Events {
         let url = format!("http://{}/v1/watch{query}", self.addr);
-        let answer = reqwest::get(url).await.unwrap();
+        let answer = crate::http_get(url).await.unwrap();
         assert_eq!(answer.status().as_u16(), 200);
         assert_eq!(answer.headers()["content-type"], "text/event-stream");
         Events {
@@ -352,7 +352,7 @@ async fn http_watch_sends_a_snapshot_and_then_each_change() {
 
     for wrong in ["?topic=a..b", "?scope=", "?nodes=true&topic=a", "?nodes=x"] {
         let url = format!("http://{}/v1/watch{wrong}", server.addr);
-        let status = reqwest::get(url).await.unwrap().status();
+        let status = crate::http_get(url).await.unwrap().status();
         assert_eq!(status.as_u16(), 400, "{wrong}");
     }
 }
@@ -384,12 +384,12 @@ async fn watchers_are_not_idle_and_leave_half_of_the_connections_to_others() {
         watchers.push(events);
     }
     let url = format!("http://{}/v1/watch", server.addr);
-    let refused = reqwest::get(url).await.unwrap();
+    let refused = crate::http_get(url).await.unwrap();
     assert_eq!(refused.status().as_u16(), 503);
     let mut silent = Vec::new();
     for _ in 0..16 {
         silent.push(TcpStream::connect(server.addr).await.unwrap());
-        let answer = reqwest::get(format!("http://{}/livez", server.addr)).await;
+        let answer = crate::http_get(format!("http://{}/livez", server.addr)).await;
         assert_eq!(answer.unwrap().status().as_u16(), 200);
     }
     let (_session, _inbox) = server.subscriber("default", &["a"]);
@@ -400,7 +400,7 @@ async fn watchers_are_not_idle_and_leave_half_of_the_connections_to_others() {
     watchers.pop();
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let again = reqwest::get(format!("http://{}/v1/watch", server.addr)).await;
+        let again = crate::http_get(format!("http://{}/v1/watch", server.addr)).await;
         if again.unwrap().status().as_u16() == 200 {
             break;
         }
@@ -465,7 +465,7 @@ async fn topics_are_listed_by_scope_in_pages() {
     let (_after, _others) = server.subscriber("tz", &["a"]);
     let (mut path, mut seen) = ("/v1/topics?scope=staging&limit=2".to_owned(), Vec::new());
     loop {
-        let answer = reqwest::get(format!("http://{}{path}", server.addr)).await;
+        let answer = crate::http_get(format!("http://{}{path}", server.addr)).await;
         let answer = answer.unwrap();
         let next = answer.headers().get("link").cloned();
         let page: Vec<Value> = answer.json().await.unwrap();

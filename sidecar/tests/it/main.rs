@@ -31,7 +31,13 @@ use tidings_test_client as client;
 /// How long a test waits for an outcome. Only a failing test waits that long.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-#[expect(deprecated, reason = "the node uses ring too")]
-fn tls_provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
+/// Unlike reqwest's default client, it spends no time on reading the authorities of the system.
+fn http_client() -> reqwest::Client {
+    tidings_servers::tls::client::http_builder()
+        .build()
+        .unwrap()
+}
+
+async fn http_get(url: impl reqwest::IntoUrl) -> reqwest::Result<reqwest::Response> {
+    http_client().get(url).send().await
 }

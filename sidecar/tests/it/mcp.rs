@@ -76,7 +76,10 @@ impl TestServer {
     }
 
     fn agent_with(&self, token: Option<&'static str>) -> Agent {
-        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let http = tidings_servers::tls::client::http_builder()
+            .no_proxy()
+            .build()
+            .unwrap();
         let url = format!("http://{}/mcp", self.addr);
         Agent { http, url, token }
     }

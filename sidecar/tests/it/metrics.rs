@@ -11,7 +11,7 @@ const PROMETHEUS_3: &str = "application/openmetrics-text;version=1.0.0;escaping=
 const TEXT_ONLY: &str = "text/plain;version=0.0.4;q=0.6,*/*;q=0.5";
 
 async fn scrape(server: &HttpServer, accept: &str) -> (String, String) {
-    let request = reqwest::Client::new().get(format!("http://{}/metrics", server.addr));
+    let request = crate::http_client().get(format!("http://{}/metrics", server.addr));
     let response = request.header(ACCEPT, accept).send().await.unwrap();
     let content_type = response.headers()["content-type"].to_str().unwrap().into();
     (content_type, response.text().await.unwrap())

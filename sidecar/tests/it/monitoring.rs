@@ -46,7 +46,7 @@ impl MonitoredNode {
     }
 
     async fn asked(&self, path: &str) -> (u16, Value) {
-        let answer = reqwest::get(format!("http://{}{path}", self.http))
+        let answer = crate::http_get(format!("http://{}{path}", self.http))
             .await
             .unwrap();
         (answer.status().as_u16(), answer.json().await.unwrap())
@@ -244,7 +244,7 @@ async fn slow_consumer_is_disconnected_and_counted_and_others_lose_nothing() {
     assert_eq!(gone["reason"], "Slow Consumer (Pending Bytes)");
     assert_eq!(monitored.get("/varz").await["slow_consumers"], 1);
     assert_eq!(monitored.get("/varz").await["connections"], 2);
-    let metrics = reqwest::get(format!("http://{}/metrics", monitored.http))
+    let metrics = crate::http_get(format!("http://{}/metrics", monitored.http))
         .await
         .unwrap();
     let metrics = metrics.text().await.unwrap();
@@ -293,7 +293,7 @@ async fn links_are_listed_as_routes_and_health_ends_when_the_node_drains() {
 
     assert_eq!(monitored.get("/v1/drain").await["draining"], false);
     let url = format!("http://{}/v1/drain", monitored.http);
-    let client = reqwest::Client::new();
+    let client = crate::http_client();
     let by_page = client
         .post(&url)
         .header("origin", "http://localhost")

@@ -46,14 +46,14 @@ impl Interfaces {
 
     async fn http(&self, method: &str, path: &str) -> (u16, Value) {
         let url = format!("http://{}{path}", self.http);
-        let request = reqwest::Client::new().request(method.parse().unwrap(), url);
+        let request = crate::http_client().request(method.parse().unwrap(), url);
         let response = request.send().await.unwrap();
         (response.status().as_u16(), response.json().await.unwrap())
     }
 
     async fn tool(&self, name: &str, arguments: Value) -> Value {
         let params = json!({ "name": name, "arguments": arguments });
-        let request = reqwest::Client::new()
+        let request = crate::http_client()
             .post(format!("http://{}/mcp", self.http))
             .header("accept", "application/json, text/event-stream")
             .json(&json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params }));

@@ -84,7 +84,10 @@ impl Server {
     fn http(&self, route: &str) -> reqwest::RequestBuilder {
         let (method, path) = route.split_once(' ').unwrap();
         let url = format!("http://{}{path}", self.0.http_addr().unwrap());
-        let client = reqwest::Client::builder().no_proxy().build().unwrap();
+        let client = tidings_servers::tls::client::http_builder()
+            .no_proxy()
+            .build()
+            .unwrap();
         client
             .request(method.parse().unwrap(), url)
             .timeout(crate::DEADLINE * 60)
@@ -110,7 +113,7 @@ fn claims(changes: Value) -> Value {
 }
 
 pub(crate) fn token_with(changes: Value) -> String {
-    let key = EncodingKey::from_secret(SECRET.as_bytes());
+    let key = EncodingKey::from_secret(SECRET.as_bytes()).unwrap();
     jsonwebtoken::encode(&Header::default(), &claims(changes), &key).unwrap()
 }
 

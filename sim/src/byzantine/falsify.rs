@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use rand::RngExt;
 use rand::seq::{IndexedMutRandom, IteratorRandom};
 use rand_chacha::ChaCha8Rng;
-use ring::digest::{SHA256, digest};
 
 use super::gossip_codec::{NodeRun, Record};
 

@@ -5,12 +5,15 @@
 //! generators of `rand`. This module defines `getrandom` and `syscall`, which replace
 //! libc's for the whole program. On a thread that called [`seed`] they return a stream
 //! that depends on the seed alone. On any other thread they forward the call to libc.
+//!
+//! aws-lc would also mix the processor's jitter and random numbers into its generators, so
+//! [`seed`] makes `getrandom` its only source.
 
 #![allow(unsafe_code)]
 
 use std::cell::RefCell;
-use std::ffi::{CStr, c_long, c_uint, c_void};
-use std::mem::transmute;
+use std::ffi::{CStr, c_int, c_long, c_uint, c_void};
+use std::mem::{MaybeUninit, transmute};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
@@ -18,7 +21,6 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
 thread_local! {
-    // The generator has no destructor, so this can be read until the very end of a thread.
     static SOURCE: RefCell<Option<ChaCha8Rng>> = const { RefCell::new(None) };
 }
 
@@ -28,17 +30,67 @@ thread_local! {
 /// keeps some of it in the generators of `rand` and in the hash seeds of std.
 pub fn seed(source: ChaCha8Rng) {
     SOURCE.with_borrow_mut(|slot| *slot = Some(source));
+    // Links aws-lc into a program that has no other use for it.
+    aws_lc_rs::init();
+    // SAFETY: the table has aws-lc's layout, and lives for ever.
+    unsafe { override_entropy_source(&ENTROPY_SOURCE) };
 }
+
+/// aws-lc's `entropy_source_methods`, from `crypto/fipsmodule/rand/entropy/internal.h`.
+#[repr(C)]
+struct EntropySource {
+    initialize: extern "C" fn(*mut c_void) -> c_int,
+    zeroize_thread: extern "C" fn(*mut c_void),
+    free_thread: extern "C" fn(*mut c_void),
+    get_seed: GetEntropy,
+    get_extra_entropy: Option<GetEntropy>,
+    get_prediction_resistance: Option<GetEntropy>,
+    id: c_int,
+}
+
+/// Fills the buffer, and returns 1 on success.
+type GetEntropy = extern "C" fn(*const c_void, &mut MaybeUninit<[u8; 48]>) -> c_int;
+
+unsafe extern "C" {
+    // The name has the version of aws-lc-sys, so a new version fails to link. Compare
+    // `EntropySource` with its header before you change the name.
+    #[link_name = "aws_lc_0_48_0_override_entropy_source_method_FOR_TESTING"]
+    fn override_entropy_source(source: &'static EntropySource);
+}
+
+static ENTROPY_SOURCE: EntropySource = {
+    extern "C" fn succeed(_: *mut c_void) -> c_int {
+        1
+    }
+    extern "C" fn do_nothing(_: *mut c_void) {}
+    extern "C" fn get_seed(_: *const c_void, seed: &mut MaybeUninit<[u8; 48]>) -> c_int {
+        let seed = seed.write([0; 48]);
+        // SAFETY: the pointer and the length are those of one array.
+        let filled = unsafe { getrandom(seed.as_mut_ptr().cast(), seed.len(), 0) };
+        c_int::from(filled == seed.len() as isize)
+    }
+    EntropySource {
+        initialize: succeed,
+        zeroize_thread: do_nothing,
+        free_thread: do_nothing,
+        get_seed,
+        get_extra_entropy: None,
+        get_prediction_resistance: None,
+        id: 0,
+    }
+};
 
 /// Fills the buffer from this thread's stream. Returns false if it has none.
 fn fill(buffer: &mut [u8]) -> bool {
-    SOURCE.with_borrow_mut(|source| match source {
+    // aws-lc draws randomness while the process exits, when this thread's stream may be gone.
+    let filled = SOURCE.try_with(|source| match &mut *source.borrow_mut() {
         Some(source) => {
             source.fill_bytes(buffer);
             true
         }
         None => false,
-    })
+    });
+    filled.unwrap_or(false)
 }
 
 /// Returns the symbol that libc exports under this name, and remembers it in `found`.
@@ -113,14 +165,16 @@ mod tests {
     use std::collections::HashMap;
     use std::thread;
 
-    fn draw(number: Option<u64>) -> (u64, u64, String) {
+    fn draw(number: Option<u64>) -> (u64, u64, String, [u8; 32]) {
         thread::spawn(move || {
             if let Some(number) = number {
                 super::seed(seed::stream(number, "test", &[]));
             }
             let map: HashMap<u32, ()> = (0..64).map(|key| (key, ())).collect();
             let order = format!("{:?}", map.keys().collect::<Vec<_>>());
-            (rand::random(), rand::rng().next_u64(), order)
+            let mut key = [0; 32];
+            aws_lc_rs::rand::fill(&mut key).unwrap();
+            (rand::random(), rand::rng().next_u64(), order, key)
         })
         .join()
         .unwrap()

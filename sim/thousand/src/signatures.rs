@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use parking_lot::Mutex;
 use rustls::SignatureScheme;
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
 use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id,
 };
@@ -27,9 +27,8 @@ impl SignatureVerificationAlgorithm for SharedEd25519 {
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
         static VALID: Mutex<BTreeSet<Vec<u8>>> = Mutex::new(BTreeSet::new());
-        #[expect(deprecated, reason = "the node uses ring too")]
         static REAL: LazyLock<WebPkiSupportedAlgorithms> =
-            LazyLock::new(|| ring::default_provider().signature_verification_algorithms);
+            LazyLock::new(|| aws_lc_rs::default_provider().signature_verification_algorithms);
         let whole = [signature, key, message].concat();
         if !VALID.lock().contains(&whole) {
             let mut all = REAL.all.iter();

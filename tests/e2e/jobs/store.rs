@@ -145,7 +145,10 @@ async fn damaged_store_is_reported_and_repaired_while_its_node_runs() -> Result<
     let node = cluster.node(1)?;
     let doctor = tidings(["doctor", "--http", &node.http]).output()?;
     ensure!(!doctor.status.success());
-    let http = reqwest::Client::builder().no_proxy().build()?;
+    let http = reqwest::Client::builder()
+        .tls_certs_only([])
+        .no_proxy()
+        .build()?;
     let ready = http
         .get(format!("http://{}/readyz", node.http))
         .send()

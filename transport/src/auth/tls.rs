@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs::{cipher_suite, kx_group};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
@@ -58,12 +58,12 @@ pub(crate) fn configs(
     time: Arc<dyn TimeProvider>,
 ) -> Result<Tls, TlsError> {
     let mut provider = tidings_identity::crypto_provider();
-    // An acceptor of rustls chooses P-384 whenever both ends offer it, in whatever order, and ring
-    // computes it slowly. All releases offer X25519.
-    provider.kx_groups = vec![ring::kx_group::X25519];
-    // AES-128 is faster than AES-256, and as strong as the key exchange.
+    // A dialler sends a key for both groups, so a peer that has only X25519 needs no second round trip.
+    // The slow P-384 is left out, because an acceptor of rustls would prefer it to X25519.
+    provider.kx_groups = vec![kx_group::X25519MLKEM768, kx_group::X25519];
+    // AES-128 is faster than AES-256, and as strong as X25519.
     let suites = &mut provider.cipher_suites;
-    suites.sort_by_key(|suite| *suite != ring::cipher_suite::TLS13_AES_128_GCM_SHA256);
+    suites.sort_by_key(|suite| *suite != cipher_suite::TLS13_AES_128_GCM_SHA256);
     let provider = Arc::new(provider);
     let versions = &[&rustls::version::TLS13];
     let roots = || identity.roots();
@@ -292,31 +292,60 @@ mod tests {
     use std::time::Duration;
 
     use rustls::time_provider::DefaultTimeProvider;
-    use rustls::{ClientConnection, NamedGroup, ServerConnection};
+    use rustls::{
+        ClientConfig, ClientConnection, NamedGroup, RootCertStore, ServerConfig, ServerConnection,
+    };
     use tidings_identity::Authority;
 
     use super::*;
 
-    #[test]
-    fn acceptor_agrees_to_x25519_without_a_retry() {
+    fn tunnel_tls() -> TunnelTls {
         let validity = Validity::between(Duration::ZERO, Duration::from_secs(3_600)).unwrap();
         let authority = Authority::create(&"prod".parse().unwrap(), validity).unwrap();
         let node = authority.issue(&"n1".parse().unwrap(), validity).unwrap();
         let ca = authority.certificate_pem();
         let identity = Identity::from_pem(ca, &node.certificate_pem, &node.key_pem).unwrap();
         let revocations = Revocations::new(&identity);
-        let tls = configs(&identity, &revocations, Arc::new(DefaultTimeProvider)).unwrap();
+        let tls = configs(&identity, &revocations, Arc::new(DefaultTimeProvider));
+        tls.unwrap().tunnel
+    }
 
-        let name = "n1".try_into().unwrap();
-        let mut dialler = ClientConnection::new(tls.tunnel.client, name).unwrap();
-        let mut acceptor = ServerConnection::new(tls.tunnel.server).unwrap();
+    /// Returns the group that the first message decides. After a request to retry, there is none yet.
+    fn first_group(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Option<NamedGroup> {
+        let mut dialler = ClientConnection::new(client, "n1".try_into().unwrap()).unwrap();
+        let mut acceptor = ServerConnection::new(server).unwrap();
         let mut hello = Vec::new();
         dialler.write_tls(&mut hello).unwrap();
         acceptor.read_tls(&mut &hello[..]).unwrap();
         acceptor.process_new_packets().unwrap();
+        Some(acceptor.negotiated_key_exchange_group()?.name())
+    }
 
-        // After a request to retry, there would be no group yet.
-        let group = acceptor.negotiated_key_exchange_group();
-        assert_eq!(group.map(|group| group.name()), Some(NamedGroup::X25519));
+    #[test]
+    fn nodes_agree_to_the_post_quantum_exchange_without_a_retry() {
+        let tls = tunnel_tls();
+        let group = first_group(tls.client, tls.server);
+        assert_eq!(group, Some(NamedGroup::X25519MLKEM768));
+    }
+
+    #[test]
+    fn peer_with_only_x25519_needs_no_retry_in_either_role() {
+        let tls = tunnel_tls();
+        let mut provider = tidings_identity::crypto_provider();
+        provider.kx_groups = vec![kx_group::X25519];
+        let provider = Arc::new(provider);
+        let dialler = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        let acceptor = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(tls.server.cert_resolver.clone());
+        for (client, server) in [(dialler.into(), tls.server), (tls.client, acceptor.into())] {
+            assert_eq!(first_group(client, server), Some(NamedGroup::X25519));
+        }
     }
 }

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::str::FromStr;
 
-use ring::digest::{SHA256, digest};
+use aws_lc_rs::digest::{SHA256, digest};
 
 /// Returns the prefix of an identity. It has a hash, because the name may contain any characters.
 pub(super) fn prefix_of(identity: &str) -> String {

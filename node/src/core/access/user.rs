@@ -1,8 +1,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
 #[cfg(feature = "jobs")]
 use tidings_bounds::accounts::Owner;
 use tidings_bounds::{Count, TokenBucket};

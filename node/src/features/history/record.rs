@@ -1,7 +1,7 @@
 //! The messages of the history, and the logs in which nodes number them.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Scope, Topic};

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::{Condvar, Mutex};
-use ring::digest::{SHA256, digest};
 use tidings_membership::{Scope, Topic};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{Scope, Topic};

@@ -1,8 +1,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use aws_lc_rs::hmac;
 use parking_lot::Mutex;
-use ring::hmac;
 use tidings::Scope;
 use tidings::access::{Access, Permissions};
 

@@ -1,9 +1,9 @@
 use std::fmt;
 
+use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use data_encoding::BASE32_NOPAD;
-use ring::signature::{ED25519, UnparsedPublicKey};
 
 /// The public key of a NATS user. Its text form is base
 /// 32 of a prefix byte, an Ed25519 key and a checksum.

@@ -3,8 +3,8 @@ use std::fmt;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::{Algorithm, Argon2, Params};
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER_PERMISSIVE;
-use ring::digest::{SHA256, digest};
 
 /// The hash of a password. Checking a password is slow on purpose.
 #[derive(Clone, PartialEq, Eq)]

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -24,7 +25,7 @@ pub(super) fn server(authority: &Authority) -> anyhow::Result<Arc<ServerConfig>>
     let authorities = Authorities::parse(authority.certificate_pem());
     let chain = authorities.certificates().map(|der| der.to_vec().into());
     let key = PrivateKeyDer::from_pem_slice(authority.key_pem().as_bytes())?;
-    let mut config = ServerConfig::builder_with_provider(Arc::new(crate::tls::provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])?
         .with_no_client_auth()
         .with_single_cert(chain.collect(), key)?;
@@ -34,7 +35,7 @@ pub(super) fn server(authority: &Authority) -> anyhow::Result<Arc<ServerConfig>>
 }
 
 pub(super) fn connector(authority: Fingerprint) -> Result<TlsConnector, rustls::Error> {
-    let provider = crate::tls::provider();
+    let provider = default_provider();
     let verifier = PinnedAuthority {
         authority,
         algorithms: provider.signature_verification_algorithms,

@@ -38,14 +38,14 @@ impl Collector {
             return Ok(None);
         };
         let headers = config.headers.iter().cloned();
-        let mut client = reqwest::Client::builder()
+        let mut client = tls::client::http_builder()
             .no_proxy()
             // A redirect may turn the POST into a GET of a login page, which succeeds.
             .redirect(Policy::none())
             .default_headers(headers.map(|header| (header.0, header.1)).collect())
             .timeout(config.timeout.get());
         if endpoint.is_tls() {
-            client = client.use_preconfigured_tls(tls::client::config()?);
+            client = client.tls_backend_preconfigured(tls::client::config()?);
         }
         Ok(Some(Self {
             client: client.build()?,

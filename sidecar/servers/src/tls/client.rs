@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 
 /// Why the program cannot open connections with TLS.
@@ -14,6 +15,13 @@ pub enum ClientConfigError {
     /// The TLS library refuses the settings.
     #[error(transparent)]
     Tls(#[from] rustls::Error),
+}
+
+/// Returns a builder of an HTTP client that trusts no authority, until it gets a [`config`].
+///
+/// reqwest's own builder reads the authorities of the system even for plain HTTP, and fails without them.
+pub fn http_builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder().tls_certs_only([])
 }
 
 /// Returns the settings of a client that trusts the authorities of the system, or those in the files
@@ -29,7 +37,7 @@ pub fn config() -> Result<ClientConfig, ClientConfigError> {
         let problems = found.errors.iter().map(ToString::to_string).collect();
         return Err(ClientConfigError::NoAuthority(problems));
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(super::provider()));
+    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let config = config.with_safe_default_protocol_versions()?;
     Ok(config.with_root_certificates(roots).with_no_client_auth())
 }

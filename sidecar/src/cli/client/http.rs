@@ -277,10 +277,10 @@ pub(super) fn url(node: &Address, path: &[&str], query: &[(&str, &str)]) -> anyh
 }
 
 pub(super) fn client(node: &Address) -> anyhow::Result<reqwest::Client> {
-    let client = reqwest::Client::builder().no_proxy();
+    let client = tidings_servers::tls::client::http_builder().no_proxy();
     let mut client = client.connect_timeout(CONNECT_TIMEOUT);
     if node.scheme.is_some_and(Scheme::is_tls) {
-        client = client.use_preconfigured_tls(tidings_servers::tls::client::config()?);
+        client = client.tls_backend_preconfigured(tidings_servers::tls::client::config()?);
     }
     Ok(client.build()?)
 }

@@ -104,7 +104,7 @@ fn sign(claims: &Value, key: &str, algorithm: Option<Algorithm>) -> Option<Strin
 /// Returns a secret or private key, and the algorithm that a node expects of it by default.
 fn parse_key(text: &str) -> Option<(EncodingKey, Algorithm)> {
     if !text.contains("-----BEGIN") {
-        return Some((EncodingKey::from_secret(text.as_bytes()), HS256));
+        return Some((EncodingKey::from_secret(text.as_bytes()).ok()?, HS256));
     }
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok()?;
     let der = key.secret_der();

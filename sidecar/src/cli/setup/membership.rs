@@ -150,7 +150,7 @@ pub(super) async fn await_peer(place: &Place) -> anyhow::Result<()> {
     let Some(http) = config.http.filter(|http| http.port() != 0) else {
         return Ok(());
     };
-    let client = reqwest::Client::builder()
+    let client = tidings_servers::tls::client::http_builder()
         .no_proxy()
         .timeout(PEER_MAX)
         .build()?;

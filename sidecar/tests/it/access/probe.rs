@@ -29,7 +29,10 @@ impl Probe {
     pub(super) async fn start() -> Self {
         Self {
             sidecar: TestServer::start(false).await.sidecar,
-            http: reqwest::Client::builder().no_proxy().build().unwrap(),
+            http: tidings_servers::tls::client::http_builder()
+                .no_proxy()
+                .build()
+                .unwrap(),
         }
     }
 
@@ -233,7 +236,7 @@ impl Probe {
                 .request(method.parse().unwrap(), url)
                 .bearer_auth("t0ken"),
             false => {
-                let stranger = reqwest::Client::builder()
+                let stranger = tidings_servers::tls::client::http_builder()
                     .no_proxy()
                     .local_address(IpAddr::from(somewhere()));
                 stranger

@@ -225,7 +225,7 @@ async fn kubernetes_asks_and_stops_nodes_in_ways_that_they_know() {
     let probes = [container.readiness_probe, container.liveness_probe];
     for probe in probes {
         let path = probe.unwrap().http_get.unwrap().path.unwrap();
-        let answer = reqwest::get(format!("http://{}{path}", node.http))
+        let answer = crate::http_get(format!("http://{}{path}", node.http))
             .await
             .unwrap();
         assert_eq!(answer.status(), 200, "{path}");

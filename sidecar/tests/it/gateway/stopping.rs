@@ -48,7 +48,7 @@ async fn a_node_that_leaves_says_that_it_is_not_ready_before_it_refuses_a_client
     );
     let ready = async || {
         let url = format!("http://{http}/readyz");
-        let answer = reqwest::get(url).await.unwrap();
+        let answer = crate::http_get(url).await.unwrap();
         (answer.status().as_u16(), answer.text().await.unwrap())
     };
     assert_eq!(ready().await.0, 200);

@@ -73,7 +73,10 @@ async fn failed_write_of_a_kept_message_is_reported_and_made_up_for() {
     assert_eq!(plain.line().await, "PONG");
 
     let url = format!("http://{}/v1/topics/c", gateway.http().await);
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = tidings_servers::tls::client::http_builder()
+        .no_proxy()
+        .build()
+        .unwrap();
     let posted = http.post(url).header("Tidings-Keep", "true").send().await;
     assert_eq!(posted.unwrap().status(), 507);
 

@@ -23,7 +23,7 @@ async fn attach(server: &TestServer, request: Value) -> (Agent, reqwest::Respons
         "tidings-inbox",
         event["inbox"].as_str().unwrap().parse().unwrap(),
     );
-    let client = reqwest::Client::builder().no_proxy();
+    let client = tidings_servers::tls::client::http_builder().no_proxy();
     agent.http = client.default_headers(headers).build().unwrap();
     (agent, response)
 }

@@ -42,7 +42,7 @@ async fn feed_continues_under_a_new_key_while_responses_of_the_old_one_end() {
         .find_map(|line| line.strip_prefix("id: "))
         .unwrap();
 
-    let key = EncodingKey::from_secret(secret.as_bytes());
+    let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
     let token = jsonwebtoken::encode(&Header::default(), &claims(json!({})), &key).unwrap();
     server
         .http("POST /v1/topics/ask.alice")

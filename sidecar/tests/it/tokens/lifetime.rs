@@ -49,7 +49,7 @@ async fn changes_of_roles_and_keys_reach_connected_users() {
     });
     assert!(stale.line().await.contains("Subscription to \"lobby\""));
 
-    let key = EncodingKey::from_secret(secret.as_bytes());
+    let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
     let token = jsonwebtoken::encode(&Header::default(), &claims(json!({})), &key).unwrap();
     request(&mut rotating, "token", &token).await;
     server.configure(|settings| settings["token_keys"] = json!([new_key]));

@@ -22,7 +22,7 @@ async fn bad_tokens_are_refused_with_their_cause_and_lock_nobody_out() {
             &BASE64URL_NOPAD.encode(json.to_string().as_bytes()),
         )
     };
-    let secret = |text: &str| EncodingKey::from_secret(text.as_bytes());
+    let secret = |text: &str| EncodingKey::from_secret(text.as_bytes()).unwrap();
     let cases = [
         (token_with(json!({ "exp": now() - 1 })), "has expired"),
         (replace(1, claims(json!({ "sub": "bob" }))), "altered"),
@@ -82,7 +82,10 @@ async fn public_key_accepts_only_its_own_algorithm_however_it_is_saved() {
             let key = json!({ "name": "web", "roles": ["chat"], "public_key": text });
             server.configure(|settings| settings["token_keys"][0] = key);
             server.connect(&sign(algorithm, &private)).await;
-            let confused = sign(Algorithm::HS256, &EncodingKey::from_secret(text.as_bytes()));
+            let confused = sign(
+                Algorithm::HS256,
+                &EncodingKey::from_secret(text.as_bytes()).unwrap(),
+            );
             assert!(server.try_connect(&confused).await.1.contains("algorithm"));
         }
     }

@@ -2,6 +2,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -71,7 +72,7 @@ impl Authority {
         let (cert, key) = self.issue("server");
         let cert = vec![CertificateDer::from_pem_file(cert).unwrap()];
         let key = PrivateKeyDer::from_pem_file(key).unwrap();
-        let provider = Arc::new(crate::tls_provider());
+        let provider = Arc::new(default_provider());
         let config = ServerConfig::builder_with_provider(provider);
         let config = config.with_safe_default_protocol_versions().unwrap();
         let config = config.with_no_client_auth().with_single_cert(cert, key);
@@ -93,7 +94,7 @@ impl Authority {
     pub(crate) fn client_of(&self, server: &Self, name: Option<&str>) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(server.certificate()).unwrap();
-        let provider = Arc::new(crate::tls_provider());
+        let provider = Arc::new(default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

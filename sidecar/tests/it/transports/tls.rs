@@ -3,7 +3,8 @@ use std::time::Duration;
 
 use async_nats::ConnectOptions;
 use futures::StreamExt;
-use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
@@ -84,7 +85,7 @@ async fn both_versions_of_tls_are_spoken() {
     for version in [&TLS12, &TLS13] {
         let mut roots = RootCertStore::empty();
         roots.add(authority.certificate()).unwrap();
-        let provider = crate::tls_provider();
+        let provider = default_provider();
         let config = ClientConfig::builder_with_provider(provider.into())
             .with_protocol_versions(&[version])
             .unwrap()
@@ -100,13 +101,14 @@ async fn client_gets_its_preferred_key_exchange_without_a_retry() {
     let gate = gate(authority.tls()).await;
     for groups in [
         &[X25519, SECP256R1, SECP384R1][..],
+        &[X25519MLKEM768, X25519, SECP384R1],
         &[SECP256R1, SECP384R1],
         &[SECP384R1, X25519],
         &[SECP384R1],
     ] {
         let mut roots = RootCertStore::empty();
         roots.add(authority.certificate()).unwrap();
-        let mut provider = crate::tls_provider();
+        let mut provider = default_provider();
         provider.kx_groups = groups.to_vec();
         let config = ClientConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
@@ -192,7 +194,7 @@ async fn client_that_requires_tls_may_have_it_from_a_proxy() {
     let authority = Authority::new();
     let gate = gate(TlsConfig::default()).await;
     let (cert, key) = authority.issue("proxy");
-    let provider = crate::tls_provider();
+    let provider = default_provider();
     let config = ServerConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
         .unwrap()

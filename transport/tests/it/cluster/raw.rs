@@ -25,8 +25,10 @@ impl Raw {
         roots
             .add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap())
             .unwrap();
-        let provider = Arc::new(tidings_identity::crypto_provider());
-        let builder = rustls::ClientConfig::builder_with_provider(provider)
+        let mut provider = tidings_identity::crypto_provider();
+        // The ClientHello then fits into one packet, so tests can count attempts by their packets.
+        provider.kx_groups = vec![rustls::crypto::aws_lc_rs::kx_group::X25519];
+        let builder = rustls::ClientConfig::builder_with_provider(provider.into())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .with_root_certificates(roots);

@@ -47,7 +47,7 @@ impl<'a> Jwt<'a> {
         }
     }
 
-    /// The crate's parser would report `none` as bad JSON, and would ignore `crit`.
+    /// The crate's parser would report `none` as bad JSON.
     fn parse(token: &'a str) -> Result<Self, TokenError> {
         let token = token.trim();
         if token.len() > TOKEN_BYTES_MAX {

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
+use reqwest::Url;
 use reqwest::redirect::Policy;
-use reqwest::{Client, Url};
-use ring::digest::{SHA256, digest};
 use tidings::Node;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -247,7 +247,7 @@ pub(super) fn is_loopback(url: &Url) -> bool {
 
 /// Returns the keys, and the JSON that has them.
 async fn fetch(url: &Url) -> anyhow::Result<(ParsedKeys, Vec<u8>)> {
-    let mut client = Client::builder()
+    let mut client = tls::client::http_builder()
         // A redirect could lead to plain HTTP, or to a service inside the node's network.
         .redirect(Policy::none())
         .user_agent(concat!("tidings/", env!("CARGO_PKG_VERSION")))
@@ -256,7 +256,7 @@ async fn fetch(url: &Url) -> anyhow::Result<(ParsedKeys, Vec<u8>)> {
         client = client.no_proxy();
     }
     if url.scheme() == "https" {
-        client = client.use_preconfigured_tls(spawn_blocking(tls::client::config).await??);
+        client = client.tls_backend_preconfigured(spawn_blocking(tls::client::config).await??);
     }
     // Checkups show the error, and the URL may have a secret in its query.
     let answer = client.build()?.get(url.clone()).send().await;

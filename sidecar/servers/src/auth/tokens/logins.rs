@@ -8,10 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use tidings::access::{Access, Permissions, User};
 use tidings::{Node, Scope};

@@ -12,8 +12,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::RwLock;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tidings::access::User;
 

@@ -4,13 +4,14 @@
 use std::fmt;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jsonwebtoken::Algorithm::{
     self, ES256, ES384, EdDSA, HS256, HS384, HS512, PS256, PS384, PS512, RS256, RS384, RS512,
 };
-use jsonwebtoken::{DecodingKey, crypto};
-use ring::digest::{SHA256, digest};
+use jsonwebtoken::DecodingKey;
+use jsonwebtoken::crypto::aws_lc::DEFAULT_PROVIDER;
 use serde_json::Value;
 use x509_parser::oid_registry::{
     OID_EC_P256, OID_NIST_EC_P384, OID_PKCS1_RSAENCRYPTION, OID_SIG_ED25519,
@@ -62,12 +63,21 @@ impl VerifyingKey {
     }
 
     pub(super) fn has_signed(&self, token: &Jwt<'_>) -> bool {
-        let text = token.signed_text.as_bytes();
         let is_named_otherwise =
             self.name.is_some() && token.key_name.is_some() && self.name != token.key_name;
         !is_named_otherwise
             && self.allowed.contains(&token.algorithm)
-            && crypto::verify(token.signature, text, &self.key, token.algorithm).unwrap_or(false)
+            && self.verify(token).is_some()
+    }
+
+    /// The crate's own `verify` takes the provider of the whole process. It would panic in a program that
+    /// embeds these servers and enables a second provider.
+    fn verify(&self, token: &Jwt<'_>) -> Option<()> {
+        let signature = URL_SAFE_NO_PAD.decode(token.signature).ok()?;
+        let verifier = (DEFAULT_PROVIDER.verifier_factory)(&token.algorithm, &self.key).ok()?;
+        verifier
+            .verify(token.signed_text.as_bytes(), &signature)
+            .ok()
     }
 }
 
@@ -108,10 +118,10 @@ pub(super) fn parse_secret(secret: &str) -> Result<VerifyingKey, &'static str> {
             "the secret is part of a key pair; set `public_key` or `public_key_file` instead",
         );
     }
-    if secret.len() < SECRET_BYTES_MIN {
-        return Err("the secret must have at least 32 bytes; `openssl rand -hex 32` creates one");
-    }
-    let key = DecodingKey::from_secret(secret.as_bytes());
+    let key = DecodingKey::from_secret(secret.as_bytes()).ok();
+    let key = key.filter(|_| secret.len() >= SECRET_BYTES_MIN);
+    let key =
+        key.ok_or("the secret must have at least 32 bytes; `openssl rand -hex 32` creates one")?;
     Ok(VerifyingKey::new(
         key,
         secret.as_bytes(),
@@ -257,7 +267,7 @@ fn on_curve(curve: &str, point: &[u8]) -> Option<VerifyingKey> {
 }
 
 fn rsa(modulus: &[u8], exponent: &[u8]) -> Option<VerifyingKey> {
-    // DER puts a zero before a number whose highest bit is set, and ring refuses that zero.
+    // DER puts a zero before a number whose highest bit is set, and aws-lc refuses that zero.
     let modulus = modulus.trim_prefix(&[0]);
     let key = DecodingKey::from_rsa_raw_components(modulus, exponent);
     let is_supported = (2_048..=8_192).contains(&(modulus.len() * 8));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{
@@ -48,9 +49,9 @@ struct Loaded {
 }
 
 impl Loaded {
-    /// Returns the configuration that gives a client the key exchange it prefers.
+    /// Returns the configuration that gives a client the curve it prefers, unless it offers X25519MLKEM768.
     ///
-    /// rustls chooses P-384 whenever both ends offer it. Most clients offer it last, so they would need
+    /// Among curves, rustls chooses P-384 whenever both ends offer it. Most clients offer it last, so they would need
     /// another round trip, and the node would need milliseconds of CPU time for each of them.
     fn config_for(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
         let ours = &self.with_p384.crypto_provider().kx_groups;
@@ -215,7 +216,7 @@ fn read(config: &TlsConfig) -> Result<Option<Loaded>, TlsError> {
     let chain = certificates("cert", cert)?;
     let validity = chain.first().and_then(validity_of);
     let key = parse_pem("key", key, PrivateKeyDer::from_pem_slice)?;
-    let mut provider = crate::tls::provider();
+    let mut provider = default_provider();
     let verifier = match &config.ca {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(ca) => {

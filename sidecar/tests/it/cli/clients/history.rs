@@ -72,7 +72,7 @@ fn message_of_the_greatest_size_can_be_read() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     for _ in 0..2 {
         let posted = runtime.block_on(async {
-            reqwest::Client::new()
+            crate::http_client()
                 .post(&url)
                 .body(payload.clone())
                 .send()
@@ -86,7 +86,7 @@ fn message_of_the_greatest_size_can_be_read() {
 #[tokio::test]
 async fn new_event_source_catches_up_from_its_last_id_or_is_told_of_a_gap() {
     let node = Node::start(&[]);
-    let client = reqwest::Client::new();
+    let client = crate::http_client();
     let declared = client.put(format!("http://{}/v1/history/room.*?last=2", node.http));
     assert_eq!(declared.send().await.unwrap().status(), 200);
     let url = format!(

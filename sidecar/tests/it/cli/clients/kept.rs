@@ -13,7 +13,7 @@ async fn late_subscriber_gets_what_was_kept_and_not_cleared() {
     node.publish(&["w.b", "--clear"]);
     let url = format!("http://{}/v1/topics/w.c", node.http);
     let post = |keep| {
-        reqwest::Client::new()
+        crate::http_client()
             .post(&url)
             .header("Tidings-Keep", keep)
             .body("posted")
@@ -36,7 +36,7 @@ async fn late_subscriber_gets_what_was_kept_and_not_cleared() {
     let mut worker = node.subscriber(&["w.c", "--count=1", "--run", "echo ${TIDINGS_AGE:+kept}"]);
     assert_eq!(lines(worker.stdout()), ["kept"]);
 
-    let mut events = reqwest::get(format!("{url}/messages")).await.unwrap();
+    let mut events = crate::http_get(format!("{url}/messages")).await.unwrap();
     let mut text = String::new();
     while !text.contains("\"age_s\"") {
         let chunk = tokio::time::timeout(crate::DEADLINE, events.chunk())

@@ -53,7 +53,7 @@ async fn node_without_its_seeds_becomes_ready_and_says_that_it_is_alone() {
     };
     assert_eq!(ready, "ready, alone\n");
     let get = async |path| {
-        let answer = reqwest::get(format!("http://{}{path}", node.http)).await;
+        let answer = crate::http_get(format!("http://{}{path}", node.http)).await;
         answer.unwrap().text().await.unwrap()
     };
     assert_eq!(get("/readyz").await, r#"{"status":"ready","alone":true}"#);

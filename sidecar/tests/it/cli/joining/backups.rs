@@ -34,7 +34,7 @@ fn jobs(node: &Node, filter: &[&str]) -> BTreeSet<String> {
 fn submit(http: &str, count: usize, bytes: usize, mut confirmed: impl FnMut(String) -> bool) {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = reqwest::Client::new();
+        let client = crate::http_client();
         let url = format!("http://{http}/v1/topics/work/jobs");
         for _ in 0..count {
             let mut payload = vec![0_u8; bytes];

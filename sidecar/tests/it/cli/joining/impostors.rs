@@ -3,6 +3,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -14,7 +15,7 @@ use crate::cli::process::Running;
 /// Lets a node join a server with this chain and key. Returns what the server has received, and what
 /// the node has said.
 fn join_at(machines: &Machines, chain: &[&PathBuf], key: &PathBuf) -> (String, String) {
-    let provider = Arc::new(crate::tls_provider());
+    let provider = Arc::new(default_provider());
     let chain = chain.iter().map(CertificateDer::from_pem_file);
     let key = PrivateKeyDer::from_pem_file(key).unwrap();
     let key = provider.key_provider.load_private_key(key).unwrap();

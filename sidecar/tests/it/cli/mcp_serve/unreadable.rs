@@ -12,7 +12,10 @@ async fn every_unreadable_request_is_answered_with_its_id() {
     serve.stdin(input);
     let mut server = Running::start(serve);
     let mut lines = server.stdout().lines();
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = tidings_servers::tls::client::http_builder()
+        .no_proxy()
+        .build()
+        .unwrap();
     let mut expect = async |request: &[u8], wanted: &str| {
         host.write_all(&[request, b"\n"].concat()).unwrap();
         let post = http

@@ -14,7 +14,7 @@ const REFERENCE: &str = include_str!("../../../../../docs/reference/metrics.md")
 pub(super) fn metrics(node: &Node) -> BTreeMap<String, f64> {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let scrape = async {
-        let answer = reqwest::get(format!("http://{}/metrics", node.http)).await?;
+        let answer = crate::http_get(format!("http://{}/metrics", node.http)).await?;
         answer.text().await
     };
     let text = runtime.block_on(scrape).unwrap();

@@ -272,7 +272,10 @@ async fn careless_use_of_any_operation_harms_nobody_and_leaves_nothing_behind() 
         &settings(true),
     );
     let (near, far) = (&pair.first, &pair.second);
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = tidings_servers::tls::client::http_builder()
+        .no_proxy()
+        .build()
+        .unwrap();
 
     for (row, operation) in Operation::ALL.iter().enumerate() {
         // One user would soon be slowed down to a few subscriptions a second.

@@ -41,7 +41,9 @@ fn submit(node: &Node) -> Command {
 
 fn get(node: &Node, path: &str) -> String {
     let getting = async {
-        let client = reqwest::Client::builder().no_proxy().build()?;
+        let client = tidings_servers::tls::client::http_builder()
+            .no_proxy()
+            .build()?;
         let url = format!("http://{}{path}", node.http);
         client.get(url).send().await?.text().await
     };

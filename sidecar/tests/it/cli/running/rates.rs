@@ -45,7 +45,7 @@ async fn loop_stops_at_its_rate_and_the_log_names_it_once() {
         );
     }
     let url = format!("http://{}/v1/topics/to.bob", node.http);
-    let post = async || reqwest::Client::new().post(&url).send().await.unwrap();
+    let post = async || crate::http_client().post(&url).send().await.unwrap();
     let answers = [post().await, post().await, post().await];
     assert_eq!(
         answers.each_ref().map(|own| own.status().as_u16()),

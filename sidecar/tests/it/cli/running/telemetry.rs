@@ -26,7 +26,7 @@ async fn only_the_busiest_topics_have_metrics_and_their_names_stay_text() {
         metric(&node, r#"tidings_identity_messages_total{identity=""}"#),
         503.0
     );
-    let all = reqwest::get(format!("http://{}/metrics", node.http))
+    let all = crate::http_get(format!("http://{}/metrics", node.http))
         .await
         .unwrap();
     assert!(!all.text().await.unwrap().contains("quiet"));

@@ -91,7 +91,10 @@ impl Site {
     fn http(&self, route: &str) -> reqwest::RequestBuilder {
         let (method, path) = route.split_once(' ').unwrap();
         let url = format!("http://{}{path}", self.node.http);
-        let client = reqwest::Client::builder().no_proxy().build().unwrap();
+        let client = tidings_servers::tls::client::http_builder()
+            .no_proxy()
+            .build()
+            .unwrap();
         client.request(method.parse().unwrap(), url)
     }
 }

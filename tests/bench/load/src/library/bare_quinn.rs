@@ -8,8 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::rustls::crypto::ring::cipher_suite;
+use quinn::rustls::crypto::aws_lc_rs::cipher_suite;
 use quinn::rustls::pki_types::pem::PemObject;
 use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use quinn::rustls::{self, RootCertStore};
@@ -18,7 +19,6 @@ use quinn::{
     ClientConfig, Connection, Endpoint, EndpointConfig, MtuDiscoveryConfig, RecvStream, SendStream,
     ServerConfig, TokioRuntime, TransportConfig,
 };
-use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
@@ -91,8 +91,7 @@ pub(crate) fn endpoint(tls_dir: &Path, address: SocketAddr) -> Result<Endpoint> 
     server.transport_config(Arc::clone(&transport));
     let mut roots = RootCertStore::empty();
     roots.add(certificate("ca.pem")?)?;
-    #[expect(deprecated, reason = "the node uses ring too")]
-    let mut provider = quinn::rustls::crypto::ring::default_provider();
+    let mut provider = quinn::rustls::crypto::aws_lc_rs::default_provider();
     provider.cipher_suites = vec![cipher_suite::TLS13_AES_128_GCM_SHA256];
     let tls = rustls::ClientConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&[&rustls::version::TLS13])?

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::rsa::PublicKeyComponents;
+use aws_lc_rs::signature::{self, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use data_encoding::BASE64URL_NOPAD;
-use ring::rand::SystemRandom;
-use ring::rsa::PublicKeyComponents;
-use ring::signature::{self, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use tidings::config::{Net, SystemNet};
 
 use super::*;
@@ -44,7 +44,7 @@ impl Signer {
         let encode = |bytes: &[u8]| BASE64URL_NOPAD.encode(bytes);
         let key = match &self.pair {
             Pair::Rsa(pair) => {
-                let PublicKeyComponents::<Vec<u8>> { n, e } = pair.public().into();
+                let PublicKeyComponents::<Vec<u8>> { n, e } = pair.public_key().into();
                 json!({ "kid": self.name, "kty": "RSA", "n": encode(&n), "e": encode(&e) })
             }
             Pair::Edwards(pair) => {
@@ -79,11 +79,11 @@ impl Signer {
         let signature = match &self.pair {
             Pair::Edwards(pair) => pair.sign(text.as_bytes()).as_ref().to_vec(),
             Pair::Rsa(pair) => {
-                let padding: &dyn signature::RsaEncoding = match header.contains("PS256") {
+                let padding: &'static dyn signature::RsaEncoding = match header.contains("PS256") {
                     true => &signature::RSA_PSS_SHA256,
                     false => &signature::RSA_PKCS1_SHA256,
                 };
-                let mut bytes = vec![0; pair.public().modulus_len()];
+                let mut bytes = vec![0; pair.public_modulus_len()];
                 pair.sign(padding, &SystemRandom::new(), text.as_bytes(), &mut bytes)
                     .unwrap();
                 bytes
