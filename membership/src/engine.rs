@@ -1,4 +1,4 @@
-//! The chitchat instance that stores the gossip states, and computes their digests and deltas.
+//! The chitchat instance that stores the gossip states, and computes their deltas.
 //!
 //! It has this node's state, and the newest incarnation of each other name. A state arrives here only
 //! after the [`guard`](crate::guard) has checked it. The engine never decides who is live, whom to contact
@@ -8,6 +8,7 @@
 //! call that drops a node. A forgotten state is therefore emptied, and its alias is never used again. Once
 //! many states are empty, a new instance takes the others over.
 
+mod instance;
 mod server;
 pub(crate) mod state;
 #[cfg(test)]
@@ -19,7 +20,8 @@ use itertools::Itertools;
 use tidings_identity::{NodeId, NodeRun};
 use tokio::task::coop::consume_budget;
 
-use crate::engine::server::{Alias, LOCAL, Server};
+use crate::engine::instance::{Alias, LOCAL};
+use crate::engine::server::Server;
 use crate::engine::state::State;
 use crate::wire::gossip_message::{NodeDelta, Value};
 use crate::wire::name_range::NameRange;
@@ -98,7 +100,11 @@ impl Engine {
 
     /// Returns the states in a range, including this node's own, sorted by name and incarnation.
     pub(crate) fn in_range<'a>(&'a self, range: &'a NameRange) -> impl Iterator<Item = State<'a>> {
-        self.aliased_in(range).map(|aliased| self.state(aliased))
+        let local = Some(&self.local).filter(|local| range.contains(&local.run.node));
+        let others = self.others.range::<str, _>(range.bounds());
+        let others = others.map(|(_, aliased)| aliased);
+        let all = others.merge_by(local, |one, other| one.run < other.run);
+        all.map(|aliased| self.state(aliased))
     }
 
     /// Adds a value to this node's state. It gets the next version.
@@ -133,22 +139,6 @@ impl Engine {
         }
     }
 
-    /// Returns the part of chitchat's digest that is about a range, in the order of [`in_range`](Self::in_range).
-    pub(crate) async fn digest<'a>(
-        &'a mut self,
-        range: &'a NameRange,
-    ) -> impl Iterator<Item = (State<'a>, u64)> {
-        self.server.update_digest().await;
-        let engine = &*self;
-        let entry = |aliased: &'a Aliased| {
-            (
-                engine.state(aliased),
-                engine.server.listed_version(aliased.alias),
-            )
-        };
-        engine.aliased_in(range).map(entry)
-    }
-
     /// Returns chitchat's delta for a peer that has these states up to these versions, and wants no others.
     /// It has as many values as fit into a message.
     pub(crate) async fn delta(&mut self, known: &[(&NodeRun, u64)]) -> Vec<NodeDelta> {
@@ -168,13 +158,6 @@ impl Engine {
             ..changes
         };
         with_values.map(with_name).collect()
-    }
-
-    fn aliased_in<'a>(&'a self, range: &'a NameRange) -> impl Iterator<Item = &'a Aliased> {
-        let local = Some(&self.local).filter(|local| range.contains(&local.run.node));
-        let others = self.others.range::<str, _>(range.bounds());
-        let others = others.map(|(_, aliased)| aliased);
-        others.merge_by(local, |one, other| one.run < other.run)
     }
 
     fn state<'a>(&'a self, aliased: &'a Aliased) -> State<'a> {

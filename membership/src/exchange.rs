@@ -124,13 +124,13 @@ impl Exchange {
     }
 
     /// Returns a Syn about the first page of a range. `to` is `None` if the peer is unknown.
-    pub(crate) async fn request(
+    pub(crate) fn request(
         &mut self,
         to: Option<&NodeRun>,
         range: &NameRange,
         now: Instant,
     ) -> Vec<u8> {
-        let (page, digest) = self.first_page(to, range, now).await;
+        let (page, digest) = self.first_page(to, range, now);
         write_syn(&page, &digest, self.cluster.as_str())
     }
 
@@ -198,7 +198,7 @@ impl Exchange {
         match message.kind {
             MessageKind::Syn if self.long_answers.is_repetition(&to.node, message, now) => None,
             MessageKind::Syn => {
-                let (page, digest) = self.first_page(Some(to), &message.range, now).await;
+                let (page, digest) = self.first_page(Some(to), &message.range, now);
                 let offered = self.offered(to, &page, &message.digest, is_running);
                 let writer = DeltaWriter::syn_ack(&page, &digest);
                 let answer = self.fill(writer, &offered).await;
@@ -231,7 +231,7 @@ impl Exchange {
     /// Returns the first page of a range, and its part of the digest.
     ///
     /// A node that has left is listed only to itself, which thereby learns that its departure is known.
-    async fn first_page(
+    fn first_page(
         &mut self,
         to: Option<&NodeRun>,
         range: &NameRange,
@@ -239,9 +239,9 @@ impl Exchange {
     ) -> (NameRange, Vec<DigestEntry>) {
         let local_run = self.engine.local().run.clone();
         let is_party = |run: &NodeRun| *run == local_run || Some(run) == to;
-        let all = self.engine.digest(range).await;
-        let listed = all.filter(|(state, _)| !state.has_left() || is_party(state.run));
-        let known = listed.map(|(state, version)| (state.run, version));
+        let all = self.engine.in_range(range);
+        let listed = all.filter(|state| !state.has_left() || is_party(state.run));
+        let known = listed.map(|state| (state.run, state.version()));
         let expected = self.expected.range::<str, _>(range.bounds());
         let entries = known.merge(expected.map(|(_, run)| (run, 0)));
         let (page, mut digest) = cut_page(range, entries);

@@ -139,7 +139,7 @@ impl Gossip {
         self.set_seeds(&seeds.borrow_and_update());
         let mut is_aligned = false;
         loop {
-            self.messenger.send_requests().await;
+            self.messenger.send_requests();
             let version = self.messenger.local().version();
             self.shared.version.store(version, Relaxed);
             if self.messenger.has_departed() {

@@ -66,16 +66,22 @@ async fn follow(actions: Vec<(u8, Action)>) {
             engine.write("lacks", &format!("{written}."));
         }
         assert_eq!(engine.local().version(), written);
-        for (state, listed) in engine.digest(&all).await {
-            assert_eq!(listed, state.version());
+        // The versions that an earlier peer has asked with must not affect the next delta.
+        let node = run(n, incarnations[&n]);
+        if let version @ 1.. = engine.version(&node) {
+            let delta = engine.delta(&[(&node, version - 1)]).await;
+            let sent = delta.iter().map(|it| (&it.node, it.from, it.version));
+            assert_eq!(sent.collect::<Vec<_>>(), [(&node, version - 1, version)]);
         }
     }
     assert!(engine.server.len() <= 2 * EMPTY_MIN);
     let runs: Vec<_> = model.keys().map(|n| run(*n, incarnations[n])).collect();
     let bytes = runs.iter().map(|run| engine.get(run).unwrap().bytes());
     assert_eq!(engine.bytes(), bytes.sum::<usize>());
-    let digest = engine.digest(&all).await.skip(1);
-    let digest: Vec<_> = digest.map(|(state, at)| (state.run.clone(), at)).collect();
+    let digest = engine.in_range(&all).skip(1);
+    let digest: Vec<_> = digest
+        .map(|state| (state.run.clone(), state.version()))
+        .collect();
     assert_eq!(digest.len(), runs.len());
     for ((run, listed), versions) in runs.iter().zip(digest).zip(model.values()) {
         assert_eq!(listed, (run.clone(), *versions.values().max().unwrap()));
@@ -105,7 +111,7 @@ async fn chitchat_drops_no_state_by_itself_and_ends_with_the_engine() {
     for from in 0..10 {
         engine.apply(change(&peer, from, 0)).await;
         tokio::time::sleep(std::time::Duration::from_hours(365 * 24)).await;
-        assert_eq!(engine.digest(&NameRange::default()).await.count(), 2);
+        assert_eq!(engine.in_range(&NameRange::default()).count(), 2);
         assert_eq!(engine.delta(&[(&peer, from)]).await.len(), 1);
     }
     drop(engine);

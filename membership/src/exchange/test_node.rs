@@ -73,12 +73,12 @@ impl TestNode {
     }
 
     /// Returns a Syn about the first page of all names.
-    pub(crate) async fn syn(&mut self, to: &NodeRun) -> Vec<u8> {
-        self.request(to, &NameRange::default()).await
+    pub(crate) fn syn(&mut self, to: &NodeRun) -> Vec<u8> {
+        self.request(to, &NameRange::default())
     }
 
-    pub(crate) async fn request(&mut self, to: &NodeRun, range: &NameRange) -> Vec<u8> {
-        let syn = self.exchange.request(Some(to), range, Instant::now()).await;
+    pub(crate) fn request(&mut self, to: &NodeRun, range: &NameRange) -> Vec<u8> {
+        let syn = self.exchange.request(Some(to), range, Instant::now());
         check_sent(&syn);
         syn
     }
@@ -103,7 +103,7 @@ impl TestNode {
 
     /// Sends a Syn to a peer, and takes its answer. Returns the Ack.
     pub(crate) async fn fetch(&mut self, peer: &mut Self) -> Option<Vec<u8>> {
-        let syn = self.syn(&peer.run).await;
+        let syn = self.syn(&peer.run);
         let syn_ack = peer.receive(&self.run, syn).await?;
         self.receive(&peer.run, syn_ack).await
     }
@@ -142,11 +142,12 @@ impl TestNode {
     }
 }
 
-/// Panics unless a message fits into the pipe, and chitchat reads it if it has no range.
+/// Panics unless a message fits into the pipe, and chitchat reads its delta if it is an Ack without a range.
 fn check_sent(message: &[u8]) {
     assert!(message.len() <= GOSSIP_BYTES_MAX);
-    if !message.starts_with(b"R1") {
-        ChitchatMessage::deserialize(&mut &*message).expect("chitchat reads it");
+    if let Some(mut bytes) = message.strip_prefix(&[0x53, 0xb0, 0, 2]) {
+        let delta = Deserializable::deserialize(&mut bytes).expect("chitchat reads it");
+        drop(ChitchatMessage::Ack { delta });
     }
 }
 

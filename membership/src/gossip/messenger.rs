@@ -193,12 +193,9 @@ impl Messenger {
     }
 
     /// Sends the Syn of each exchange that has been begun.
-    pub(super) async fn send_requests(&mut self) {
+    pub(super) fn send_requests(&mut self) {
         for (to, range) in std::mem::take(&mut self.requests) {
-            let syn = self
-                .exchange
-                .request(to.peer(), &range, Instant::now())
-                .await;
+            let syn = self.exchange.request(to.peer(), &range, Instant::now());
             self.port.send(&to, syn);
         }
     }

@@ -1,4 +1,4 @@
-//! Parses and writes gossip messages of chitchat 0.11.2, with a bound on every count and length.
+//! Parses and writes gossip messages in version 0 of chitchat's protocol, with a bound on every count and length.
 //!
 //! `docs/reference/protocol.md` describes the format. The parser also enforces the following rules, which
 //! every node's messages obey and on which chitchat relies:
@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use tidings_identity::NodeRun;
 
-use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use chitchat::Serializable;
 
 use crate::pipe::GOSSIP_BYTES_MAX;
 use crate::wire::blocks::{self, BLOCKS_MAX, Packer};
@@ -109,36 +109,6 @@ impl GossipMessage {
         if bytes.len() > GOSSIP_BYTES_MAX {
             return Err(MessageError::TooLong(bytes.len()));
         }
-        Self::parse(bytes, cluster, BLOCKS_MAX)
-    }
-
-    /// Converts a message from this node's own chitchat. Such a message may have any length.
-    pub(crate) fn from_engine(message: &ChitchatMessage) -> Self {
-        let parsed = Self::parse(&message.serialize_to_vec(), "", usize::MAX);
-        parsed.expect("chitchat has only values that the guard has passed")
-    }
-
-    /// Returns a SynAck or an Ack of any length for this node's own chitchat, whose types have no public
-    /// constructors.
-    pub(crate) fn for_engine(
-        kind: MessageKind,
-        digest: &[DigestEntry],
-        delta: &[NodeDelta],
-    ) -> ChitchatMessage {
-        let mut bytes = write_head(&NameRange::default(), kind);
-        if kind == MessageKind::SynAck {
-            write_digest(digest, &mut bytes);
-        }
-        let mut entries = Vec::new();
-        for changes in delta {
-            write_node(&changes.node, changes.from, &mut entries);
-            changes.values().for_each(|value| value.write(&mut entries));
-        }
-        blocks::write_plain(&entries, &mut bytes);
-        ChitchatMessage::deserialize(&mut &*bytes).expect("it has chitchat's format")
-    }
-
-    fn parse(bytes: &[u8], cluster: &str, blocks_max: usize) -> Result<Self, MessageError> {
         let from = &mut Reader::new(bytes);
         let range = NameRange::read(from)?;
         let kind = MessageKind::read(from)?;
@@ -148,7 +118,7 @@ impl GossipMessage {
         };
         let mut delta = Vec::new();
         if kind != MessageKind::Syn {
-            delta = read_delta(&blocks::unpack(from, blocks_max)?)?;
+            delta = read_delta(&blocks::unpack(from, BLOCKS_MAX)?)?;
         } else if from.text()? != cluster {
             return Err(MessageError::Cluster);
         }
@@ -265,6 +235,23 @@ impl DigestEntry {
 }
 
 impl NodeDelta {
+    /// Parses a delta of this node's own chitchat, which may have any length.
+    pub(crate) fn read_from_engine(bytes: &[u8]) -> Vec<Self> {
+        let entries = blocks::unpack(&mut Reader::new(bytes), usize::MAX);
+        let delta = entries.and_then(|entries| read_delta(&entries));
+        delta.expect("chitchat has only values that the guard has passed")
+    }
+
+    /// Encodes a delta of any length for this node's own chitchat, whose deltas have no public constructor.
+    pub(crate) fn write_for_engine(&self) -> Vec<u8> {
+        let mut entries = Vec::new();
+        write_node(&self.node, self.from, &mut entries);
+        self.values().for_each(|value| value.write(&mut entries));
+        let mut bytes = Vec::new();
+        blocks::write_plain(&entries, &mut bytes);
+        bytes
+    }
+
     pub(crate) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
         self.values.iter().map(Value::borrowed)
     }

@@ -6,12 +6,12 @@ use crate::wire::keys::LEFT_KEY;
 #[tokio::test(start_paused = true)]
 async fn departure_reaches_only_the_peers_that_know_the_node() {
     let [mut leaver, mut seed, mut missed, mut joiner] = TestNode::several().await;
-    let lone_digest = seed.syn(&joiner.run).await.len();
+    let lone_digest = seed.syn(&joiner.run).len();
     missed.fetch(&mut leaver).await;
     leaver.set(LEFT_KEY, "1");
     seed.fetch(&mut leaver).await;
 
-    assert_eq!(seed.syn(&joiner.run).await.len(), lone_digest);
+    assert_eq!(seed.syn(&joiner.run).len(), lone_digest);
     joiner.fetch(&mut seed).await;
     assert_eq!(joiner.state_of(&leaver.run), None);
     missed.fetch(&mut seed).await;

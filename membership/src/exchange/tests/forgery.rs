@@ -279,7 +279,7 @@ async fn peer_cannot_forge_the_heartbeat_of_another_node() {
         tested.faults()
     );
     tokio::time::advance(std::time::Duration::from_secs(5)).await;
-    let syn_of_n2 = n2.syn(&tested.run).await;
+    let syn_of_n2 = n2.syn(&tested.run);
     tested.receive(&from(3), syn_of_n2).await;
     assert_eq!(
         tested.exchange.guard.heartbeat(&heart),
@@ -294,20 +294,20 @@ async fn peer_cannot_invent_nodes_or_many_runs_of_one() {
     tested
         .receive(&from(2), syn(&[digest_entry(&id(2), 1, 1)]))
         .await;
-    let said = tested.syn(&from(2)).await.len();
+    let said = tested.syn(&from(2)).len();
     let phantom = |n: u32| {
         let [_, a, b, c] = n.to_be_bytes();
         digest_entry(&id_at(&format!("p{n:05}"), 1, &[11, a, b, c], 1), 1, 1)
     };
     let entries: Vec<_> = (10_000..10_800).map(phantom).collect();
     tested.receive(&from(9), syn(&entries)).await;
-    assert_eq!(tested.syn(&from(2)).await.len(), said);
+    assert_eq!(tested.syn(&from(2)).len(), said);
     for incarnation in 2..1_000 {
         let run = run(2, incarnation);
         let id = id_at("n2", incarnation, &[10, 0, 0, 2], 4_000);
         tested.receive(&run, syn(&[digest_entry(&id, 1, 1)])).await;
     }
-    assert_eq!(tested.syn(&from(2)).await.len(), said);
+    assert_eq!(tested.syn(&from(2)).len(), said);
     assert_eq!(tested.faults().total(), 0, "{:?}", tested.faults());
     prove_sound(&mut tested).await;
 }

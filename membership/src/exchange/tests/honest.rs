@@ -75,7 +75,7 @@ async fn run_cluster(count: usize, actions: Vec<Action>) {
             Action::Gossip(a, b) => {
                 let to = nodes[&b.index(count)].0.run.clone();
                 let (node, _) = nodes.get_mut(&a.index(count)).unwrap();
-                under_way.push((node.run.clone(), b.index(count), node.syn(&to).await));
+                under_way.push((node.run.clone(), b.index(count), node.syn(&to)));
             }
             Action::Arrive(m, twice) if !under_way.is_empty() => {
                 let m = m.index(under_way.len());
@@ -156,13 +156,13 @@ async fn say_all_of(text: &str) -> usize {
         for bucket in 0..64 {
             other.set(&bucket_key(bucket), text);
         }
-        let syn = full.syn(&other.run).await;
+        let syn = full.syn(&other.run);
         let syn_ack = other.receive(&full.run, syn).await.unwrap();
         full.receive(&other.run, syn_ack).await;
     }
     assert_eq!(full.faults().total(), 0, "{:?}", full.faults());
     let mut newcomer = TestNode::start(250, 1).await;
-    let syn = newcomer.syn(&full.run).await;
+    let syn = newcomer.syn(&full.run);
     let syn_ack = full.receive(&newcomer.run, syn).await.unwrap();
     let message = GossipMessage::read(&syn_ack, cluster().as_str()).unwrap();
     let values = message.delta.iter().flat_map(|changes| &changes.values);

@@ -48,7 +48,7 @@ async fn pages_cover_all_names_and_bring_news_in_both_directions() {
     let mut next = Some(NameRange::default());
     while let Some(range) = next {
         let syn_ack = peer
-            .receive(&asker.run.clone(), asker.request(&peer.run, &range).await)
+            .receive(&asker.run.clone(), asker.request(&peer.run, &range))
             .await
             .unwrap();
         listed += GossipMessage::read(&syn_ack, cluster().as_str())
@@ -89,7 +89,7 @@ async fn node_beyond_the_limit_is_refused_until_another_is_forgotten() {
     let syn_ack = excess
         .receive(
             &tested.run.clone(),
-            tested.request(&excess.run.clone(), &own_name).await,
+            tested.request(&excess.run.clone(), &own_name),
         )
         .await;
     tested.receive(&excess.run, syn_ack.unwrap()).await;

@@ -127,7 +127,7 @@ async fn honest_messages() -> Vec<Vec<u8>> {
     for round in 0..3 {
         a.set(&format!("b/{round}"), "text");
         b.set("b/0", &format!("text {round}"));
-        let syn = a.syn(&b.run).await;
+        let syn = a.syn(&b.run);
         let syn_ack = b.receive(&a.run, &syn).await.unwrap();
         let ack = a.receive(&b.run, &syn_ack).await.unwrap();
         b.receive(&a.run, &ack).await;
