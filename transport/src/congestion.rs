@@ -1,6 +1,7 @@
 //! The choice of a link's congestion controller, which decides how many bytes may be in the network.
 
 mod adaptive;
+pub(crate) mod single_start;
 mod spare_packet;
 mod with_spare;
 

@@ -8,11 +8,13 @@ pub(crate) mod acceptor;
 mod admission;
 pub(crate) mod tcp_port;
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, TransportConfig};
 use tidings_identity::{NodeId, Validity};
 use tracing::debug;
@@ -24,6 +26,7 @@ use crate::link::suspensions::SUSPENSION_MAX;
 use crate::link::{Link, namesake};
 use crate::link_io::LinkReader;
 use crate::link_io::start::start_link_tasks;
+use crate::net::canonical;
 use crate::wire::control::{Control, ControlError, Hello, VERSION};
 use crate::{CloseCode, LinkNumber, Receive, quic};
 
@@ -33,6 +36,8 @@ pub(crate) struct Handshake {
     /// Gets what arrives on the links. It may own a clone of the transport, so the transport itself
     /// must not own it.
     pub(crate) receiver: Arc<dyn Receive>,
+    /// The last [`UNFINISHED_MAX`] addresses with which TLS has not finished. Their paths may drop bursts.
+    pub(crate) unfinished: Mutex<VecDeque<SocketAddr>>,
 }
 
 /// Why a handshake did not bring up a link.
@@ -65,7 +70,18 @@ impl Handshake {
             let lag = self.links.dialling(|dialling, now| dialling.pace.lag(now));
             quic::repeat_later(&mut limits, lag / HANDSHAKE_ROUND_TRIPS);
         }
+        if self.unfinished.lock().contains(&canonical(peer)) {
+            quic::start_singly(&mut limits, &self.links.config);
+        }
         Arc::new(limits)
+    }
+
+    /// Makes later handshakes with this address begin with single packets.
+    pub(crate) fn record_unfinished(&self, peer: SocketAddr) {
+        let mut unfinished = self.unfinished.lock();
+        unfinished.retain(|addr| *addr != canonical(peer));
+        unfinished.push_front(canonical(peer));
+        unfinished.truncate(UNFINISHED_MAX);
     }
 
     /// Performs the handshake on a connection that this node dialled. On success the link is up.
@@ -289,6 +305,8 @@ fn authenticated_peer(connection: &Connection) -> Result<(NodeId, Validity), Han
     tls::peer(connection).ok_or(HandshakeError::Refused(CloseCode::Unauthenticated))
 }
 
+/// Few, because an overloaded cluster leaves many handshakes unfinished, and a further round trip would burden it.
+const UNFINISHED_MAX: usize = 32;
 const FEW_LINKS: usize = 16;
 pub(crate) const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 /// Lanes have priority 0.

@@ -11,6 +11,7 @@ use quinn::{
     TransportConfig, VarInt,
 };
 
+use crate::congestion::single_start::SingleStartFactory;
 use crate::net::{Net, WallClock};
 use crate::wire::LANES_MAX;
 use crate::{Config, Local};
@@ -80,6 +81,12 @@ pub(crate) fn repeat_later(limits: &mut TransportConfig, round_trip: Duration) {
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(VarInt::from_u32(0));
     limits.ack_frequency_config(Some(acknowledgements));
+}
+
+/// Makes a link send single packets until the first one is acknowledged.
+pub(crate) fn start_singly(limits: &mut TransportConfig, config: &Config) {
+    let usual = config.congestion_control.factory(INITIAL_WINDOW_BYTES);
+    limits.congestion_controller_factory(Arc::new(SingleStartFactory(usual)));
 }
 
 /// Returns the limits of a link, in both directions.

@@ -127,6 +127,7 @@ impl Transport {
         let handshake = Arc::new(Handshake {
             links: links.clone(),
             receiver,
+            unfinished: Default::default(),
         });
         let tasks = &links.tasks;
         tasks.spawn(monitor_certificates(links.clone()));

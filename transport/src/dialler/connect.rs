@@ -81,6 +81,7 @@ pub(super) async fn address(
         client.transport_config(handshake.limits_for(to));
         let connecting = endpoint.connect_with(client, to, &name)?;
         let connected = timeout(links.config.handshake_timeout.get(), connecting).await;
+        let connected = connected.inspect_err(|_| handshake.record_unfinished(to));
         connected.map_err(|_| Failure::SILENCE)?.map_err(|reason| {
             handshake.handle_lost(addr, &reason);
             match Refusal::from_error(&reason) {
@@ -156,7 +157,8 @@ pub(super) async fn race(
             _ => handshake.limits_for(addr),
         };
         let connection = connect_to_peer(links, &links.endpoint, peer, addr, limits);
-        connection.await.ok_or(Failure::SILENCE)
+        let connection = connection.await.ok_or(Failure::SILENCE);
+        connection.inspect_err(|_| handshake.record_unfinished(addr))
     };
     let dials = select_ok(paths.iter().map(|path| Box::pin(dial(*path))));
     Ok(dials.await?.0)

@@ -64,7 +64,12 @@ async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard)
     let mut server = handshake.links.credentials.server();
     server.transport_config(handshake.limits_for(remote));
     let connecting = async { incoming.accept_with(Arc::new(server))?.await };
-    let connection = match timeout_at(deadline, connecting).await {
+    let connected = timeout_at(deadline, connecting).await;
+    // A dialler that gives up first closes the connection, so an error counts too.
+    if !matches!(connected, Ok(Ok(_))) {
+        handshake.record_unfinished(remote);
+    }
+    let connection = match connected {
         Ok(Ok(connection)) => connection,
         Ok(Err(reason)) => {
             handshake.handle_lost(remote, &reason);
