@@ -195,6 +195,21 @@ pub(crate) struct Head {
     pub(super) last_order: u64,
 }
 
+impl Head {
+    /// Returns the head that a running attempt gives its key.
+    pub(super) fn running(place: (u64, JobId)) -> Self {
+        Self {
+            first: place,
+            first_owned: Some(place),
+            running: Some(place.1),
+            last_order: place.0,
+        }
+    }
+}
+
+/// A worker's node does not know the order of its jobs. A stray attempt holds its key as a running job, at any place.
+pub(super) const STRAY_ORDER: u64 = 0;
+
 /// A node's description of its store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Greeting {

@@ -23,7 +23,7 @@ use super::channel::UNSENT_BYTES_MAX;
 
 use super::id::JobId;
 use super::local_workers::LocalWorkers;
-use super::protocol::{Answer, JobMessage, Order, Query};
+use super::protocol::{Answer, JobMessage, Order, Query, Replication};
 use super::record::LineId;
 use super::scheduler::{Input, Output};
 use super::seal::Sealer;
@@ -329,6 +329,7 @@ impl Router {
         let congested = state.unsent.len();
         let result = change(&mut state);
         state.send_reports();
+        state.announce_strays();
         for session in std::mem::take(&mut state.workers.left_behind) {
             self.broker.mailboxes.cut_off(SessionId::new(session));
         }
@@ -366,6 +367,7 @@ impl State {
         self.last_number += 1;
         end.start = Some(self.last_number);
         end.queries.clear();
+        end.announced_strays = None;
         self.unsent.insert(node.clone());
         let input = Input::Connected {
             node: node.clone(),
@@ -380,6 +382,7 @@ impl State {
         if let Some(end) = self.ends.get_mut(node).filter(|end| end.start.is_some()) {
             end.start = None;
             end.channel.drop_unsent();
+            end.announced_strays = None;
             end.queries.clear();
             let input = Input::Disconnected {
                 node: node.clone(),
@@ -409,6 +412,22 @@ impl State {
         }
     }
 
+    /// Holds the keys of this node's serial attempts in place of the scheduler, while the store fails. Their jobs may
+    /// have no other copy.
+    fn announce_strays(&mut self) {
+        if self.ends.values().all(|end| end.announced_strays.is_none()) {
+            return;
+        }
+        let strays = self.workers.strays();
+        let ends = self.ends.iter_mut();
+        let news: Vec<_> = ends
+            .filter_map(|(node, end)| Some((node.clone(), end.announce(&strays)?)))
+            .collect();
+        for (node, heads) in news {
+            self.send(&node, vec![heads.into()]);
+        }
+    }
+
     fn send(&mut self, node: &NodeId, messages: Vec<JobMessage>) {
         let Some(end) = self.ends.get_mut(node).filter(|end| end.start.is_some()) else {
             return;
@@ -417,6 +436,9 @@ impl State {
             return self.deliver(node, messages, 0);
         }
         for message in messages {
+            if let JobMessage::Replication(Replication::Hello(None)) = message {
+                end.announced_strays = Some(BTreeSet::new());
+            }
             end.channel.push(message);
             if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
                 warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,7 +8,9 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::core::broker::Broker;
 use crate::features::jobs::channel::{Channel, FRAME_BYTES};
-use crate::features::jobs::protocol::Answer;
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::protocol::{Answer, Head, Replication, STRAY_ORDER};
+use crate::features::jobs::record::LineId;
 
 /// This node's end of a channel. That to the node itself has no peer, and encodes nothing.
 #[derive(Debug)]
@@ -25,6 +27,8 @@ pub(super) struct End {
     pub(super) room: Arc<Semaphore>,
     /// The open queries, up to [`QUERIES_MAX`]. One more has no answer.
     pub(super) queries: BTreeMap<u64, oneshot::Sender<Answer>>,
+    /// The stray attempts that the peer knows of, once it has heard that this node's store fails.
+    pub(super) announced_strays: Option<BTreeSet<(LineId, JobId)>>,
 }
 
 impl Default for End {
@@ -36,6 +40,7 @@ impl Default for End {
             full_lane_bytes: None,
             room: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
             queries: BTreeMap::new(),
+            announced_strays: None,
         }
     }
 }
@@ -48,6 +53,18 @@ impl End {
     /// Whether many of its messages wait for the scheduler.
     pub(super) fn is_behind(&self) -> bool {
         self.room.available_permits() < RECEIVED_BYTES_MAX - RECEIVED_BYTES_MAX / 16
+    }
+
+    /// Returns the message that brings the peer's knowledge of the stray attempts up to date.
+    pub(super) fn announce(&mut self, strays: &BTreeSet<(LineId, JobId)>) -> Option<Replication> {
+        let announced = self.announced_strays.take_if(|known| known != strays)?;
+        let lines = announced.symmetric_difference(strays).map(|(line, _)| {
+            let mut running = strays.range((*line, JobId(0))..=(*line, JobId(u128::MAX)));
+            let head = running.next().map(|(_, job)| (STRAY_ORDER, *job));
+            (*line, head.map(Head::running))
+        });
+        self.announced_strays = Some(strays.clone());
+        Some(Replication::Heads(lines.collect()))
     }
 
     /// Passes frames to the lane while it has room for them. Returns whether everything is sent.

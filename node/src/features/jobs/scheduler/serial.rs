@@ -31,7 +31,7 @@ use super::step::{BATCH_MAX, Output};
 use crate::core::access::user::owner_named;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
-use crate::features::jobs::protocol::{Head, Replication};
+use crate::features::jobs::protocol::{Head, Replication, STRAY_ORDER};
 use crate::features::jobs::record::{LineId, Record, Spec};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::search::Sweep;
@@ -528,8 +528,6 @@ fn send_heads(output: &mut Output, node: &NodeId, heads: &[(LineId, Option<Head>
     }
 }
 
-/// A worker's node does not know the order of its jobs. A stray attempt holds its key as a running job, at any place.
-const STRAY_ORDER: u64 = 0;
 /// Each key takes about 1.5 KiB of memory on every node.
 pub(super) const KEYS_MAX: usize = 250_000;
 

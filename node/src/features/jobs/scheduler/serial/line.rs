@@ -65,12 +65,7 @@ impl Line {
     }
 
     pub(super) fn head(&self) -> Option<Head> {
-        let stopping = self.stopping.iter().map(|place| Head {
-            first: *place,
-            first_owned: Some(*place),
-            running: Some(place.1),
-            last_order: place.0,
-        });
+        let stopping = self.stopping.iter().copied().map(Head::running);
         stopping.chain(self.stored_head()).reduce(combine)
     }
 

@@ -25,8 +25,10 @@ impl Applicant for Turns<'_, '_> {
         EXCLUSIVE_WAIT
     }
 
-    fn asks(&self, run: &Run) -> bool {
-        self.knows(run) || self.ledger.moment.without_jobs.contains(&run.0)
+    fn asks(&self, (node, _): &Run) -> bool {
+        *node == self.ledger.me.node
+            || self.ledger.peers.is_connected(node)
+            || self.ledger.moment.without_jobs.contains(node)
     }
 
     fn hears_from(&self, voter: &NodeId, absent: &NodeId) -> bool {
@@ -36,9 +38,9 @@ impl Applicant for Turns<'_, '_> {
         }
     }
 
-    /// A node's jobs outlast its incarnations, in its store or in their copies.
+    /// A node's jobs outlast its incarnations, in its store or in their copies. A store that fails tells nothing.
     fn knows(&self, (node, _): &Run) -> bool {
-        *node == self.ledger.me.node || self.ledger.peers.is_connected(node)
+        *node == self.ledger.me.node || self.round_trips.answers(node)
     }
 }
 

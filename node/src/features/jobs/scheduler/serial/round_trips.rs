@@ -59,10 +59,14 @@ impl RoundTrips {
         awaited.map(|peer| peer.confirmed).min().unwrap_or(u64::MAX)
     }
 
+    /// Whether a peer has a working store, so that each round brings its heads.
+    pub(super) fn answers(&self, node: &NodeId) -> bool {
+        self.peers.get(node).is_some_and(|peer| !peer.is_hung)
+    }
+
     /// Whether a peer answers rounds, and has all heads that an absent node has sent it.
     pub(super) fn is_witness(&self, node: &NodeId, absent: &NodeId) -> bool {
-        let peer = self.peers.get(node);
-        peer.is_some_and(|peer| !peer.is_hung && !peer.unmet.contains(absent))
+        self.answers(node) && !self.peers[node].unmet.contains(absent)
     }
 
     pub(super) fn set_unmet(&mut self, node: &NodeId, other: &NodeId) {
