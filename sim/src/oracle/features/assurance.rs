@@ -276,7 +276,9 @@ impl Assurance {
             }
             Outcome::NodeLost if !message.is_resolved_while_leaving => {
                 let run = (publisher.host, receiver.host, receiver.incarnation);
-                match self.down.contains(&run) {
+                // A node that ends before its gossip has arrived gets messages, but never enters the view.
+                let has_ended = truth.hosts[receiver.host].running != Some(receiver.incarnation);
+                match self.down.contains(&run) || has_ended {
                     true => Ok(()),
                     false => Err("its node was never taken for dead"),
                 }

@@ -136,7 +136,8 @@ impl Contacts {
                 self.last_change = now;
             }
         }
-        if peers + 1 != truth.running().count() {
+        // A link through a liar may be up without carrying anything.
+        if peers + 1 != truth.running().count() || links.iter().any(|link| link.is_via_liar) {
             self.last_change = now;
         }
         if self.is_impaired

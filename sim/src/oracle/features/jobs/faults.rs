@@ -540,6 +540,11 @@ impl Faults {
         !self.stores_lost(since, Saved::Unfinished, truth).is_empty()
     }
 
+    /// Returns whether a store was lost since this time, even after a complete hand-over.
+    pub(super) fn has_discarded_store(&self, since: Duration) -> bool {
+        self.lost_stores.iter().any(|lost| lost.at >= since)
+    }
+
     /// Returns whether a store may have been discarded before an absent holder heard of a deletion at
     /// this time. A hand-over passes tombstones on if it can, but does not report them.
     pub(super) fn may_lose_tombstone(&self, deleted: Duration) -> bool {

@@ -201,7 +201,9 @@ impl Serial {
                     .clone()
                     .any(|partition| coincide(at, partition.start))
         });
+        let may_have_one_store = copies == 1 || faults.has_discarded_store(since);
         job.may_have_twin(faults, truth)
+            || may_have_one_store && faults.was_disk_full_since(since)
             || self.new_side_at >= Some(since)
             || faults.has_restored_since(job.submits[0].at)
             || may_lack_holder
