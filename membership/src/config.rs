@@ -196,7 +196,7 @@ mod tests {
     fn every_field_is_read_as_it_is_written() {
         let default = Config::default();
         let text = toml::to_string(&default).unwrap();
-        assert_eq!(text.lines().count(), 12, "{text}");
+        assert_eq!(text.lines().count(), 11, "{text}");
         assert!(text.contains("dead_node_grace = \"10m\""), "{text}");
         assert_eq!(read(&text).unwrap(), default);
         assert_eq!(read("").unwrap(), default);

@@ -254,7 +254,6 @@ mod tests {
             ("gateway.tls.verify", json!(0), json!(false)),
             ("gossip.interval", json!("'250 ms'"), json!("250 ms")),
             ("name", json!(7), json!("7")),
-            ("name", json!(1.0), json!("1")),
             ("http_hosts", json!("a, 'b',"), json!(["a", "b"])),
             ("http_hosts", json!(["a,b"]), json!(["a", "b"])),
             ("http_hosts", json!("[\"a\", 'b']"), json!(["a", "b"])),

@@ -226,7 +226,7 @@ async fn nonsense_on_the_control_stream_closes_that_connection_only() {
         &[0, 0, 0, 1, 9],                    // an unknown kind
         &[0, 0, 0, 1, 2],                    // Ready before Hello
         &[0, 0, 0, 1, 1],                    // a Hello without a version
-        &[0, 0, 0, 7, 1, 0, 12, 9, 9, 9, 9], // a Hello that cannot be decoded
+        &[0, 0, 0, 7, 1, 0, 13, 9, 9, 9, 9], // a Hello that cannot be decoded
     ];
     for (n, violation) in (1..).zip(violations) {
         assert_eq!(raw.send(&a, violation).await, Some(CloseCode::Violation));

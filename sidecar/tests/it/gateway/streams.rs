@@ -87,7 +87,7 @@ fn file(chunks: usize) -> Vec<u8> {
 #[tokio::test]
 async fn a_follow_brings_binary_chunks_gaps_the_end_and_errors() {
     let (_gateway, agent) = start_small().await;
-    let id = agent.open("not JSON").await;
+    let id = agent.open("").await;
     let mut follow = agent.follow(&id).await;
     assert_eq!(next(&mut follow).await.0, json!({ "from": 0, "sizes": [] }));
     agent.ask(&format!("push.{id}"), &b"\xff\n"[..]).await;
