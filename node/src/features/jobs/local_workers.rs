@@ -335,9 +335,10 @@ impl LocalWorkers {
             if !former.is(number, resumed.mark) || former.stop.initialized() {
                 return Err(*former.stop.get().unwrap_or(&StopReason::Superseded));
             }
-            // An offer has brought this attempt to the same session, so the agent means a deleted job with the same key.
+            // An offer has brought this attempt to the same session. So the agent means one that the owner does not
+            // know, or that of a deleted job with the same key.
             if former.session == resumed.session && !former.is_resumed {
-                return Err(StopReason::Cancelled);
+                return Err(StopReason::Superseded);
             }
             // The former attempt counts as lost, so that no scheduler ends the job.
             let ticket = self.by_job[&id];
