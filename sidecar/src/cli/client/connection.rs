@@ -47,6 +47,10 @@ pub(crate) struct Client {
     unanswered_pings: usize,
     /// When the client last received an operation from the node or sent a PING, whichever is later.
     quiet_since: Instant,
+    /// When the client last received an operation from the node.
+    pub(crate) heard_at: Instant,
+    /// Whether the client has to notice a silent node early, because its serial jobs must stop soon after.
+    pub(crate) runs_serial_jobs: bool,
     /// Messages that arrived while the client waited for an answer of the node.
     pub(crate) early: VecDeque<Message>,
     receipt: Option<ReceiptAnswer>,
@@ -153,6 +157,8 @@ impl Client {
             subscriptions: 0,
             unanswered_pings: 0,
             quiet_since: Instant::now(),
+            heard_at: Instant::now(),
+            runs_serial_jobs: false,
             early: VecDeque::new(),
             receipt: None,
             lacks_credentials: false,
@@ -412,10 +418,10 @@ impl Client {
             return Ok(Some(message));
         }
         // A worker has to reach another node before the owners of its jobs give up on this one.
-        let silence_max = if self.can_resume {
-            ANSWER_TIMEOUT
-        } else {
-            SILENCE_MAX
+        let silence_max = match self.can_resume {
+            true if self.runs_serial_jobs => ANSWER_TIMEOUT / 2,
+            true => ANSWER_TIMEOUT,
+            false => SILENCE_MAX,
         };
         loop {
             match timeout_at(self.quiet_since + silence_max, self.receive()).await {
@@ -461,7 +467,8 @@ impl Client {
     /// Reads and handles the next operation. Returns it if it is a message.
     pub(crate) async fn receive(&mut self) -> anyhow::Result<Option<Message>> {
         let operation = self.read().await?;
-        self.quiet_since = Instant::now();
+        self.heard_at = Instant::now();
+        self.quiet_since = self.heard_at;
         match operation {
             Operation::Message(message) => return Ok(Some(message)),
             Operation::Ping => {

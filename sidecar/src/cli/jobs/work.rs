@@ -129,7 +129,7 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
                 Ok(()) => break,
                 Err(error) => failover.lose(&server, &client, error)?,
             }
-            worker.attempts.detach();
+            worker.attempts.detach(client.heard_at);
             // Announce the move, in case the node was only slow. Otherwise it would conclude from
             // the closed connection that the worker has ended.
             if client.can_resume {
@@ -204,6 +204,7 @@ impl Worker {
             if client.should_move() && client.early.is_empty() && self.attempts.can_move() {
                 return Err(temporary(anyhow!("the node is draining")));
             }
+            client.runs_serial_jobs = self.attempts.has_serial();
             tokio::select! {
                 biased;
                 () = stop.cancelled(), if self.sid.is_some() => self.unsubscribe(client).await?,

@@ -30,8 +30,6 @@ pub(super) struct Attempts {
     event_sender: mpsc::UnboundedSender<(Key, Event)>,
     /// The reports for the present connection.
     unsent: VecDeque<Report>,
-    /// When to stop the programs whose attempts have not been resumed.
-    give_up_at: Option<Instant>,
     pub(super) payload_bytes_max: usize,
     streams_output: bool,
     options: RunOptions,
@@ -57,6 +55,9 @@ struct Attempt {
     /// The output and the answer, which a resumed attempt sends again.
     parts: Vec<Part>,
     has_ended: bool,
+    is_serial: bool,
+    /// When to stop the program, unless the attempt has been resumed by then.
+    give_up_at: Option<Instant>,
     stop: CancellationToken,
     program: AbortHandle,
 }
@@ -100,7 +101,6 @@ impl Attempts {
             events,
             event_sender,
             unsent: VecDeque::new(),
-            give_up_at: None,
             payload_bytes_max: 0,
             streams_output,
             options,
@@ -114,9 +114,13 @@ impl Attempts {
     /// Whether a program is running, or an answer may still reach a node in time.
     pub(super) fn are_busy(&self) -> bool {
         let is_busy = |attempt: &Attempt| {
-            !attempt.has_ended || attempt.reply_to.is_some() || self.give_up_at.is_some()
+            !attempt.has_ended || attempt.reply_to.is_some() || attempt.give_up_at.is_some()
         };
         self.by_key.values().any(is_busy)
+    }
+
+    pub(super) fn has_serial(&self) -> bool {
+        self.by_key.values().any(|attempt| attempt.is_serial)
     }
 
     /// Whether the worker can move to another node without disturbing any attempt. An attempt that
@@ -139,6 +143,7 @@ impl Attempts {
         // The program gets 90 % of the stop timeout. The rest covers the delivery of the stop
         // notice, so that the program has ended when the node frees the serial key.
         let stop_time = header("Tidings-Stop-Timeout").parse::<StopTimeout>();
+        let is_serial = stop_time.is_ok();
         let stop_time = stop_time.map_or(Duration::ZERO, |time| time.get() * 9 / 10);
         self.last_key += 1;
         let stop = CancellationToken::new();
@@ -150,6 +155,8 @@ impl Attempts {
             resumption,
             parts: Vec::new(),
             has_ended: false,
+            is_serial,
+            give_up_at: None,
             stop,
             program: self.programs.spawn(program),
         };
@@ -203,22 +210,18 @@ impl Attempts {
         }
     }
 
-    /// Records the end of the connection.
-    pub(super) fn detach(&mut self) {
+    /// Records the end of the connection. A serial job's time counts from when the node was last heard, because
+    /// the cluster frees its key a fixed time after that node has gone silent.
+    pub(super) fn detach(&mut self, heard_at: Instant) {
         self.unsent.clear();
         self.kill(|attempt| attempt.resumption.is_none());
-        if self
-            .by_key
-            .values()
-            .all(|attempt| attempt.reply_to.is_some())
-        {
-            self.give_up_at = None;
+        let now = Instant::now();
+        for attempt in self.by_key.values_mut() {
+            if attempt.reply_to.take().is_some() {
+                let since = if attempt.is_serial { heard_at } else { now };
+                attempt.give_up_at = Some(since + ResumeKey::OUTAGE_MAX);
+            }
         }
-        self.give_up_at
-            .get_or_insert(Instant::now() + ResumeKey::OUTAGE_MAX);
-        self.by_key
-            .values_mut()
-            .for_each(|attempt| attempt.reply_to = None);
     }
 
     /// Returns the subjects that resume the attempts on a new connection. If the node cannot resume
@@ -262,6 +265,7 @@ impl Attempts {
             return Ok(());
         };
         attempt.reply_to = answer.reply_to.clone();
+        attempt.give_up_at = None;
         if attempt.reply_to.is_some() {
             return self.queue(key, 0);
         }
@@ -300,6 +304,8 @@ impl Attempts {
         if let Some(report) = self.unsent.pop_front() {
             return Ok(Some(report));
         }
+        let deadlines = self.by_key.values().filter_map(|one| one.give_up_at);
+        let give_up_at = deadlines.min();
         tokio::select! {
             Some(ended) = self.programs.join_next() => match ended {
                 Err(panic) if panic.is_panic() => return Err(panic.into()),
@@ -313,18 +319,17 @@ impl Attempts {
                     return Ok(Some(Report { message, ends: None }));
                 }
             }
-            () = sleep_until(self.give_up_at.unwrap_or_else(Instant::now)), if self.give_up_at.is_some() => self.give_up(),
+            () = sleep_until(give_up_at.unwrap_or_else(Instant::now)), if give_up_at.is_some() => self.give_up(),
         }
         Ok(None)
     }
 
     fn give_up(&mut self) {
-        self.give_up_at = None;
-        for attempt in self
-            .by_key
-            .values()
-            .filter(|attempt| attempt.reply_to.is_none() && !attempt.has_ended)
-        {
+        let now = Instant::now();
+        for attempt in self.by_key.values_mut() {
+            if attempt.give_up_at.take_if(|at| *at <= now).is_none() || attempt.has_ended {
+                continue;
+            }
             output::write_stderr(format_args!(
                 "ending the program of job {}: no node has resumed it in time",
                 attempt.id
@@ -448,3 +453,38 @@ pub(super) fn release(reply_to: &Topic) -> anyhow::Result<Message> {
 
 const RESUME_PREFIX: &str = "$TIDINGS.job.resume.";
 const PROGRESS_MAX: usize = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn serial_job_counts_its_time_from_the_silence_of_its_node() {
+        let options = RunOptions {
+            retry_after: None,
+            shares_stderr: false,
+        };
+        let mut attempts = Attempts::new(false, options);
+        let plain = Headers::default()
+            .with("Tidings-Resumable", "true")
+            .unwrap();
+        let plain = plain.with("Tidings-Job", "1").unwrap();
+        let plain = plain.with("Tidings-Attempt", "1").unwrap();
+        let serial = plain.clone().with("Tidings-Stop-Timeout", "20s").unwrap();
+        let topic: Topic = "work".parse().unwrap();
+        for headers in [serial, plain] {
+            let job = Message::new(topic.clone(), "").with_headers(headers);
+            attempts.start("true".into(), job, topic.clone());
+        }
+        // The programs are dropped before they have started.
+        attempts.programs = JoinSet::new();
+
+        let heard_at = Instant::now();
+        tokio::time::advance(ResumeKey::OUTAGE_MAX / 2).await;
+        attempts.detach(heard_at);
+        attempts.next().await.unwrap();
+        let stopped = attempts.by_key.values().map(|one| one.stop.is_cancelled());
+        assert_eq!(stopped.collect::<Vec<_>>(), [true, false]);
+        assert_eq!(heard_at.elapsed(), ResumeKey::OUTAGE_MAX);
+    }
+}
