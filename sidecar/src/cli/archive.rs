@@ -4,6 +4,7 @@
 //! [files that the settings name](named_files). A backup of a cluster also has the folder `peers`, with
 //! [the store of jobs of each peer](peer_stores).
 
+pub(crate) mod members;
 pub(crate) mod named_files;
 pub(crate) mod peer_stores;
 
@@ -155,12 +156,14 @@ fn find_peers(
     extent: Extent,
 ) -> anyhow::Result<(Vec<NodeRun>, Vec<String>)> {
     let (peers, mut missing) = peer_stores::survey(node);
+    let forgotten = members::forgotten(files, node).into_iter();
+    missing.extend(forgotten.map(|name| format!("{name} is down")));
     if peers.is_empty() && missing.is_empty() && !known_peers(&files.data).is_empty() {
         missing.push("the node has had peers, but reaches none".into());
     }
     ensure!(
         missing.is_empty() || extent == Extent::Reachable,
-        "it could lack jobs, because {}; add --allow-missing to take it anyway",
+        "it could lack jobs, because {}; revoke the nodes that are gone for good, or add --allow-missing to take it anyway",
         missing.join(", and ")
     );
     Ok((peers, missing))

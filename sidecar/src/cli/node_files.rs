@@ -41,6 +41,7 @@ pub(crate) const SERVICE_SETTINGS_DIR: &str = "/etc/tidings";
 pub(crate) const INCARNATION: &str = "incarnation";
 pub(crate) const JOBS: &str = "jobs.redb";
 pub(crate) const PEERS: &str = "peers";
+pub(crate) const MEMBERS: &str = "members";
 pub(crate) const CONTROL: &str = "control";
 pub(crate) const LOCK: &str = "lock";
 pub(crate) const PROCESS: &str = "process";
@@ -68,6 +69,7 @@ pub(crate) const LASTING_DATA: &[&str] = &[
 const OTHER_DATA: &[&str] = &[
     CONTROL,
     LOCK,
+    MEMBERS,
     PROCESS,
     "address",
     "holders.json",

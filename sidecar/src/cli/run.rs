@@ -31,7 +31,7 @@ use tracing::{error, info, warn};
 
 use self::background::{Background, Listeners};
 use self::reload::{FixedSettings, Reloader};
-use crate::cli::archive::peer_stores;
+use crate::cli::archive::{members, peer_stores};
 use crate::cli::default_data_dir::DefaultDataDir;
 use crate::cli::node_files::{NodeFiles, STAGING};
 use crate::cli::signals::{self, StopSignals};
@@ -188,6 +188,7 @@ async fn run_once(
         reloads,
     );
     peer_stores::serve(sidecar.node());
+    members::record(sidecar.node());
     if let Some(files) = files {
         control::start(sidecar.node(), files, reloader);
     }

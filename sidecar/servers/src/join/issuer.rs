@@ -78,6 +78,12 @@ impl Issuer {
         read_register(dir).is_ok_and(|register| register.has_lasting_peer(identity))
     }
 
+    /// Returns the nodes that have got a name and are not ephemeral, if the directory has a readable register.
+    pub fn lasting_nodes(dir: &Path) -> Option<Vec<NodeId>> {
+        let register = read_register(dir).ok()?;
+        Some(register.lasting_nodes().cloned().collect())
+    }
+
     /// Reads the authority and its register.
     pub fn open(dir: &Path) -> Result<Self, IssuerError> {
         let lock = files::lock(dir)?;

@@ -310,6 +310,11 @@ impl Register {
         })
     }
 
+    pub(super) fn lasting_nodes(&self) -> impl Iterator<Item = &NodeId> {
+        let nodes = self.nodes.iter();
+        nodes.filter_map(|(node, holder)| holder.lease.is_none().then_some(node))
+    }
+
     /// Returns the nodes that belong to the cluster, whether or not they run.
     pub(super) fn admitted<'a>(&'a self, facts: &'a Facts) -> BTreeSet<&'a NodeId> {
         let is_admitted = |node: &&NodeId| match self.nodes.get(*node) {

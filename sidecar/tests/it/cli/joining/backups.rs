@@ -297,6 +297,30 @@ fn restore_into_a_running_cluster_brings_back_no_deleted_job_or_schedule() {
 }
 
 #[test]
+fn backup_of_the_cluster_misses_a_node_that_went_down_before_a_restart() {
+    let machines = Machines::new();
+    let first = machines.init(&[]);
+    let [second, third, fourth] =
+        [2, 3, 4].map(|n| Node::of(machines.join(n, &machines.token(&[]))));
+    let members = || fs::read_to_string(machines.data(1, "members")).unwrap_or_default();
+    until("all peers are stored", || members().lines().count() == 3);
+    stop(fourth);
+    until("a peer has left", || members().lines().count() == 2);
+    drop((first, second, third));
+
+    let first = Node::of(machines.run(1));
+    let _second = Node::of(machines.run(2));
+    has_links(&first, 1);
+    let file = path(&machines.root, "backup");
+    let backup = ["backup", &file, "--cluster", "--dir", &machines.dir(1)];
+    let refusal = complaint(tidings(&backup));
+    assert!(
+        refusal.contains("n3 is down") && !refusal.contains("n4"),
+        "{refusal}"
+    );
+}
+
+#[test]
 fn one_backup_restores_the_jobs_of_a_cluster_that_has_lost_all_machines() {
     let machines = Machines::new();
     let first = machines.init(&[]);
