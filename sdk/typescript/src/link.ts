@@ -30,8 +30,14 @@ export interface Observer {
   closed?(error: TidingsError | undefined): void;
 }
 
-/** The client has no public way to forget its unanswered pings. The package depends on an exact version of it. */
-type ClientInternals = nats.NatsConnection & { protocol: { heartbeats: { _reset(): void } } };
+/** The client has no public way to watch or give up a silent node. The package depends on an exact version of it. */
+type ClientInternals = nats.NatsConnection & {
+  protocol: {
+    heartbeats: { _reset(): void; cancel(isStale: boolean): void };
+    parser: { parse(bytes: Uint8Array): void };
+    servers: { selectServer(): unknown };
+  };
+};
 
 const MOVE_POLL_MS = 20;
 /** How long a move waits for the answers to requests that are under way. */
@@ -46,6 +52,7 @@ export class Link {
   #epoch = 0;
   /** The node's INFO at the start of the connection. The client forgets it while there is no connection. */
   #info: nats.ServerInfo | undefined;
+  #heardAt = 0;
   #isUp = true;
   #isReady = true;
   /** A node announces its drain only once, and its later descriptions of itself omit it. */
@@ -69,6 +76,7 @@ export class Link {
     this.#info = client.info;
     this.#mayReconnect = mayReconnect;
     this.#hasOpenRequests = hasOpenRequests;
+    this.#watchInput();
     this.ended = this.#followStatus();
   }
 
@@ -83,6 +91,11 @@ export class Link {
 
   get epoch(): number {
     return this.#epoch;
+  }
+
+  /** When the last bytes of the present or the last connection were read. */
+  get heardAt(): number {
+    return this.#heardAt;
   }
 
   get isUp(): boolean {
@@ -171,6 +184,18 @@ export class Link {
     return this.#epoch === epoch && this.#isUp;
   }
 
+  /** Ends the connection without waiting for the node. If the node wakes, it keeps the agent's work. */
+  leaveSilentNode(): void {
+    const { client } = this;
+    const { protocol } = client as ClientInternals;
+    if (client.isClosed()) return;
+    if (!client.isDraining()) this.#announceMove();
+    void this.flush();
+    // The client tries the first server next, and a frozen node would use up the time that is left for resuming.
+    if (client.getServers()[0]?.listen === client.getServer()) protocol.servers.selectServer();
+    protocol.heartbeats.cancel(true);
+  }
+
   /** There is a cause if the SDK gives up, rather than the program. */
   async close(cause?: Error): Promise<void> {
     this.#closeCause ??= cause;
@@ -208,6 +233,21 @@ export class Link {
     return this.#failure;
   }
 
+  /** Each connection has a parser of its own. */
+  #watchInput(): void {
+    const { parser } = (this.client as ClientInternals).protocol;
+    const parse = parser.parse.bind(parser);
+    this.#heardAt = performance.now();
+    parser.parse = (bytes) => {
+      this.#heardAt = performance.now();
+      parse(bytes);
+    };
+  }
+
+  #announceMove(): void {
+    if (this.canResume) this.#moveNotice ??= this.client.subscribe("$TIDINGS.moving", { callback() {} });
+  }
+
   /** Under backpressure the node reads no pings, and repeats its INFO instead. The client would count only pongs. */
   #noteSignOfLife(): void {
     if (this.client.info !== this.#infoAtLastPing) (this.client as ClientInternals).protocol.heartbeats._reset();
@@ -220,12 +260,14 @@ export class Link {
     this.#isUp = this.#isReady = false;
     this.#epoch++;
     this.#moveNotice?.unsubscribe();
+    this.#moveNotice = undefined;
     for (const observer of [...this.observers]) observer.disconnected?.();
     this.#settledCount = this.#postedCount;
   }
 
   async #restore(): Promise<void> {
     this.#isUp = true;
+    this.#watchInput();
     this.#info = this.client.info ?? this.#info;
     for (const observer of [...this.observers]) observer.reconnected?.();
     // Learn first which subscriptions the node refuses, because requests need the one for their answers.
@@ -258,7 +300,7 @@ export class Link {
     if (!(await waitWhile(() => !isBusy() && this.#hasOpenRequests() && performance.now() < deadline))) return;
     if (this.client.isDraining()) return;
     for (const observer of this.observers) observer.moving?.();
-    if (this.canResume) this.#moveNotice = this.client.subscribe("$TIDINGS.moving", { callback() {} });
+    this.#announceMove();
     if (!(await this.flush())) return;
     // A request that was under way may have opened a stream, and other calls must not wait for its end.
     if (isBusy()) this.#becomeReady();

@@ -18,6 +18,8 @@ const CONFIRM_MS = 50;
 const CLOSE_MS = 3_000;
 
 export interface Work {
+  /** The time of a serial job counts from the node's last sign of life, as the wait of other nodes does. */
+  readonly isSerial?: boolean;
   /** The connection has ended. `deadline` is the time at which `giveUp` is due. */
   detach(deadline: number): void;
   /** Subscribes on the new connection, and reports the node's answer with `attach` or `forget`. */
@@ -126,11 +128,13 @@ export class Resumptions implements Observer {
 
   #beginDetachment(work: Work): void {
     const waiting: (() => void)[] = [];
-    const timer = startTimer(() => {
+    const now = performance.now();
+    const deadline = (work.isSerial ? this.#link.heardAt : now) + DETACHED_MS;
+    const expire = () => {
       work.giveUp();
       waiting.forEach((wake) => wake());
-    }, DETACHED_MS);
-    this.#detached.set(work, { deadline: performance.now() + DETACHED_MS, timer, waiting });
+    };
+    this.#detached.set(work, { deadline, timer: startTimer(expire, Math.max(Math.ceil(deadline - now), 0)), waiting });
   }
 
   #takeUnconfirmed(): Work[] {

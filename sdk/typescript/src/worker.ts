@@ -12,6 +12,7 @@ import { Envelope } from "./message.js";
 import { callOptions, type Input } from "./options.js";
 import { bytesOf, inspect, nextTurn, types } from "./runtime.js";
 import type { StandardSchema } from "./schemas.js";
+import { SilenceWatch } from "./silence.js";
 import type { Ties } from "./ties.js";
 import { inTraceOf } from "./tracing.js";
 import { type CallOptions, limited } from "./waiting.js";
@@ -288,6 +289,7 @@ export class RunningJobs implements Observer {
   readonly #connection: Connection;
   readonly #ties: Ties;
   readonly #jobs = new Map<string, Job>();
+  readonly #silenceWatch: SilenceWatch;
   readonly #closers = new WeakSet<object>();
   #isListening = false;
   #isFinishing = false;
@@ -299,6 +301,7 @@ export class RunningJobs implements Observer {
   constructor(connection: Connection, ties: Ties) {
     this.#connection = connection;
     this.#ties = ties;
+    this.#silenceWatch = new SilenceWatch(connection.link, () => [...this.#jobs.values()].some((job) => job.isSerial));
   }
 
   listen(): void {
@@ -321,6 +324,7 @@ export class RunningJobs implements Observer {
     if (this.#isClosing) return job.answer(".release", "");
     const key = `${job.id} ${job.attempt}`;
     this.#jobs.set(key, job);
+    if (job.isSerial) this.#silenceWatch.start();
     try {
       // The node counts slots for each connection, but a handler from an earlier one may still be running.
       const result = await slots.turns.run(job.signal, async () => {

@@ -55,6 +55,10 @@ class Resumer(Observer):
         self._link.dialer.hurry(limit)
         return limit
 
+    def add_serial(self, work: Resumable) -> None:
+        """Detaches a serial job. Its time counts from the node's last sign of life, as the wait of other nodes does."""
+        self.add(work, self._link.session.heard_at + RESUME_SECONDS - time.monotonic())
+
     def remove(self, work: Resumable) -> None:
         self._detached.pop(work).cancel()
 

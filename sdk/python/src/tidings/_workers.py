@@ -21,6 +21,7 @@ from ._handlers import Slots
 from ._headers import encode_headers
 from ._messages import Delivery
 from ._resuming import POLL_SECONDS, Resumer
+from ._silence import SilenceWatch
 from ._threads import joining_threads
 from ._ties import Ties
 from ._tracing import trace_of
@@ -45,11 +46,22 @@ _sids = map("r{}".format, itertools.count(1))
 class Job(Delivery):
     """One attempt at a job, as its worker gets it."""
 
-    __slots__ = ("_interrupt", "_invalid", "_is_abandoned", "_kept", "_kept_bytes", "_outcome", "_reports", "_resumer")
+    __slots__ = (
+        "_interrupt",
+        "_invalid",
+        "_is_abandoned",
+        "_is_serial",
+        "_kept",
+        "_kept_bytes",
+        "_outcome",
+        "_reports",
+        "_resumer",
+    )
 
     def __init__(self, workers: "Workers", topic: str, reply: str, data: bytes, headers: bytes) -> None:
         super().__init__(workers.connection, topic, reply, data, headers)
         is_resumable = workers.connection.link.can_resume and b"\r\nTidings-Resumable:" in headers
+        self._is_serial = b"\r\nTidings-Stop-Timeout:" in headers
         self._resumer = workers.resumer if is_resumable else None
         self._kept: list[bytes] | None = [] if is_resumable else None
         """All chunks so far, or None if the attempt cannot go on after a loss of its connection."""
@@ -133,7 +145,7 @@ class Job(Delivery):
 
     @property
     def _holds_key(self) -> bool:
-        return self._is_assigned and "Tidings-Stop-Timeout" in self.headers
+        return self._is_serial and self._is_assigned
 
     def _report(self, suffix: str, data: bytes) -> None:
         if not self._outcome:
@@ -164,7 +176,9 @@ class Job(Delivery):
         was_current = self._generation == self._connection.generation - 1
         if was_current and not self._outcome:
             self._interrupt = interrupt
-            if self._resumer:
+            if self._resumer and self._is_serial:
+                self._resumer.add_serial(self)
+            elif self._resumer:
                 self._resumer.add(self)
             if self._kept is None:
                 self._abandon()
@@ -303,6 +317,8 @@ class Worker(Observer):
         task = asyncio.create_task(self._run(job))
         self._running[task] = job
         task.add_done_callback(self._answer)
+        if job._is_serial:
+            self._workers.silence_watch.start()
         if self._workers.is_closing or self._is_replaced:
             self._interrupt(task)
 
@@ -390,6 +406,7 @@ class Workers:
         self.ties = ties
         self.connection = connection
         self.resumer = resumer
+        self.silence_watch = SilenceWatch(connection, self._holds_any_key)
         self.failure: asyncio.Future[TidingsError] = connection.loop.create_future()
         """The first refusal of a worker."""
         self.is_finishing = False
@@ -445,6 +462,9 @@ class Workers:
 
     def _all(self) -> list[Worker]:
         return [observer for observer in self.connection.observers if isinstance(observer, Worker)]
+
+    def _holds_any_key(self) -> bool:
+        return any(job._holds_key for worker in self._all() for job in worker._running.values())
 
     def _on_stop(self, _subject: str, _reply: str, data: bytes, _headers: bytes) -> None:
         stop: _answers.StopEvent = json.loads(data)

@@ -10,6 +10,7 @@ import json
 import os
 import selectors
 import socket
+import time
 import weakref
 from collections import deque
 from collections.abc import Callable
@@ -55,6 +56,8 @@ class Session(asyncio.Protocol):
         """Why the session has ended."""
         self.pings_sent = 0
         self.pongs_received = 0
+        self.heard_at = time.monotonic()
+        """When the last bytes of the node were read."""
         self._loop = asyncio.get_running_loop()
         self.closed: asyncio.Future[None] = self._loop.create_future()
         self.transport: asyncio.Transport | None = None
@@ -196,6 +199,7 @@ class Session(asyncio.Protocol):
         _sockets[self] = transport.get_extra_info("socket")
 
     def data_received(self, data: bytes) -> None:
+        self.heard_at = time.monotonic()
         self._silent_intervals = 0
         try:
             self._parser.feed(data)
