@@ -586,6 +586,8 @@ impl Inner {
                 self.jobs_closed.cancel();
             };
             let legacy = self.sessions.claims.legacy();
+            #[cfg(feature = "jobs")]
+            let legacy = legacy.and(self.jobs.router.legacy());
             let _ = tokio::join!(
                 jobs_left,
                 timeout(left() / 2, self.sessions.quorum.leave(legacy))

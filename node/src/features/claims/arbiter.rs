@@ -376,10 +376,11 @@ impl Arbiter {
     pub(super) fn legacy(&self) -> Legacy {
         let is_held =
             |claim: &LocalClaim| claim.terms.needs_quorum() && claim.terms.fence.is_some();
-        match (self.claims.values().any(is_held), self.polls.has_peers()) {
-            (false, _) => Legacy::Work(Work::NONE),
-            (true, true) => Legacy::Work(Work::CLAIMS),
-            (true, false) => Legacy::OnDisk,
+        let holds = self.claims.values().any(is_held);
+        let is_known = holds && self.polls.has_peers();
+        Legacy {
+            work: if is_known { Work::CLAIMS } else { Work::NONE },
+            is_on_disk: holds && !is_known,
         }
     }
 

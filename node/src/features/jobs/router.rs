@@ -22,6 +22,7 @@ use self::end::End;
 use super::channel::UNSENT_BYTES_MAX;
 
 use super::id::JobId;
+use super::info::JobState;
 use super::local_workers::LocalWorkers;
 use super::protocol::{Answer, JobMessage, Order, Query, Replication};
 use super::record::LineId;
@@ -316,6 +317,16 @@ impl Router {
     pub(super) fn restart_channels(&self) {
         let connected = self.connected();
         self.change(|state| connected.iter().for_each(|node| state.restart(node)));
+    }
+
+    /// Returns the exclusive work that outlasts this node. Agents go on with their jobs, and without a peer, nobody
+    /// holds their serial keys until this store is open again.
+    pub(crate) fn legacy(&self) -> Work {
+        let has_running = self.stats.lock().owned.of(JobState::Running) > 0;
+        match has_running && self.connected().len() == 1 {
+            true => Work::SERIAL_JOBS,
+            false => Work::NONE,
+        }
     }
 
     pub(super) fn has_unsettled_outcomes(&self) -> bool {

@@ -29,6 +29,10 @@ impl Work {
     pub(crate) fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
+
+    pub(super) fn within(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
 }
 
 /// The last request of one node for a lease, as one voter knows it.

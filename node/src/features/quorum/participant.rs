@@ -46,11 +46,21 @@ pub(crate) struct Participant {
 
 /// The exclusive work that may go on after its node has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Legacy {
-    /// The peers know this work.
-    Work(Work),
-    /// The node has no peers, and stores the work for its own next run.
-    OnDisk,
+pub(crate) struct Legacy {
+    /// The work that the voters have to keep in their records.
+    pub(crate) work: Work,
+    /// Whether the node has no peers, and stores the holders of claims for its own next run.
+    pub(crate) is_on_disk: bool,
+}
+
+#[cfg(feature = "jobs")]
+impl Legacy {
+    pub(crate) fn and(self, more: Work) -> Self {
+        Self {
+            work: self.work.and(more),
+            ..self
+        }
+    }
 }
 
 /// A node's place among the voters, as far as its settings decide that.
@@ -126,12 +136,9 @@ impl Participant {
     /// Gives up the vote and the lease.
     pub(crate) fn leave(&mut self, legacy: Legacy, now: Instant) {
         self.is_leaving = true;
-        self.keeps_roll = legacy == Legacy::OnDisk;
+        self.keeps_roll = legacy.is_on_disk;
         self.peers.note_departure(now);
-        self.renewals.retire(match legacy {
-            Legacy::Work(work) => work,
-            Legacy::OnDisk => Work::NONE,
-        });
+        self.renewals.retire(legacy.work);
     }
 
     /// Whether a node that is leaving has nothing more to wait for.

@@ -63,7 +63,7 @@ impl Renewals {
         if self.renewal.number > 0 && !self.renewal.is_last {
             self.renewal = Renewal {
                 number: self.renewal.number + 1,
-                work,
+                work: work.within(self.renewal.work),
                 is_last: true,
             };
         }
