@@ -42,7 +42,6 @@ use tokio::net::TcpListener;
 
 use crate::callers::long_answers::LongAnswerPool;
 use crate::callers::long_requests::LongRequestSlots;
-use crate::callers::publishers::PublisherSessions;
 use crate::gateway::{Clients, Gateway};
 use crate::listeners::acceptor::{self, Acceptor};
 use crate::listeners::descriptors;
@@ -123,8 +122,7 @@ pub(crate) fn serve_all(
     let connections = descriptors::http_slots(config.http_connections_max.get());
     let acceptor = Acceptor::new(listener, acceptor::slots(connections));
     let builder = LongAnswerPool::new();
-    let publishers = Arc::<PublisherSessions>::default();
-    let watchers = LongRequestSlots::among(node, connections);
+
     if config.metrics.has_names() {
         // The first call starts the counting.
         node.usage();
@@ -132,18 +130,15 @@ pub(crate) fn serve_all(
     config.identities.logins().start(node);
     let state = HttpState {
         node: node.clone(),
-        mcp: Mcp::new(node, config.mcp, &publishers, &watchers, &builder),
-        hosts: Arc::new(HostSessions::new(
-            builder.clone(),
-            clients.shared_calls().clone(),
-        )),
+        mcp: Mcp::new(node, config.mcp),
+        hosts: Arc::new(HostSessions::new(clients.shared_calls().clone())),
         overviews: Overviews::start(node, clients, &status.certificate, &builder),
         certificate: status.certificate,
         reloads: status.reloads,
         builder,
         explainer: LongAnswerPool::new(),
-        publishers,
-        watchers,
+        publishers: Arc::default(),
+        watchers: LongRequestSlots::among(node, connections),
         feeds: Feeds::start(node),
         attempts: Arc::default(),
         claimants: Arc::default(),

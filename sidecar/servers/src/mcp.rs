@@ -44,9 +44,6 @@ pub use tools::convert_arguments;
 
 use crate::api::{AttachEvent, AttachRequest};
 use crate::callers::caller::Caller;
-use crate::callers::long_answers::LongAnswerPool;
-use crate::callers::long_requests::LongRequestSlots;
-use crate::callers::publishers::PublisherSessions;
 use crate::mcp_json::{self, Envelope};
 
 /// Answers MCP requests that the HTTP server has accepted.
@@ -63,22 +60,14 @@ pub(crate) struct Mcp {
 }
 
 impl Mcp {
-    pub(crate) fn new(
-        node: &Node,
-        config: McpConfig,
-        publishers: &Arc<PublisherSessions>,
-        long_requests: &LongRequestSlots,
-        long_answers: &LongAnswerPool,
-    ) -> Self {
+    pub(crate) fn new(node: &Node, config: McpConfig) -> Self {
         let inboxes = Inboxes::new(node, config.clone());
         inbox_server::start(node, Arc::clone(&inboxes), body_bytes_max(node));
         let shared = Shared {
             node: node.clone(),
             inboxes,
             config,
-            publishers: Arc::clone(publishers),
-            long_requests: long_requests.clone(),
-            long_answers: long_answers.clone(),
+
             pending_receives: PendingReceives::default(),
         };
         let under_way = TaskTracker::new();

@@ -1,7 +1,12 @@
+use std::sync::Arc;
+
 use tidings::access::{Access, Denied, Visibility};
 use tidings::errors::OpenError;
 use tidings::{Inbox, Node, Pattern, Scope, Session, SessionOptions, Topic};
 
+use super::long_answers::LongAnswerPool;
+use super::long_requests::{LongRequestSlot, LongRequestSlots, TooManyLongRequests};
+use super::publishers::{PublisherError, PublisherSessions};
 use crate::auth::AcceptedToken;
 
 /// The caller of an HTTP request, with its permissions. The library decides what the caller may do.
@@ -15,6 +20,10 @@ pub(crate) struct Caller {
     /// The caller's own scope.
     pub(crate) home: Scope,
     pub(crate) node: Node,
+    /// The pools that all callers of the HTTP listener share.
+    pub(crate) publishers: Arc<PublisherSessions>,
+    pub(crate) long_requests: LongRequestSlots,
+    pub(crate) long_answers: LongAnswerPool,
 }
 
 impl Caller {
@@ -27,6 +36,18 @@ impl Caller {
         })?;
         session.unlist();
         Ok((session, inbox))
+    }
+
+    /// Returns the session that the caller's short requests in this scope share.
+    pub(crate) fn shared_session(&self, scope: &Scope) -> Result<Arc<Session>, PublisherError> {
+        // The session never subscribes, so it needs no inbox.
+        let open = || Ok(self.open_session(scope.clone())?.0);
+        self.publishers.session(&self.access, scope, open)
+    }
+
+    /// Takes a slot for a request that watches or waits.
+    pub(crate) fn long_request_slot(&self) -> Result<LongRequestSlot, TooManyLongRequests> {
+        self.long_requests.acquire(&self.access)
     }
 
     /// Returns the name of the caller's identity, if the node has identities.

@@ -1,10 +1,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tidings::access::Access;
 use tidings::errors::OpenError;
 use tidings::{Scope, Session};
-
-use crate::callers::caller::Caller;
 
 /// The sessions of callers that publish over HTTP, by request
 /// or by MCP tool. There is one for each identity and scope.
@@ -39,27 +38,25 @@ impl PublisherSessions {
     /// Returns the session of this caller in this scope. Opens it if necessary.
     pub(crate) fn session(
         &self,
-        caller: &Caller,
+        access: &Access,
         scope: &Scope,
+        open_new: impl FnOnce() -> Result<Session, OpenError>,
     ) -> Result<Arc<Session>, PublisherError> {
-        let is_user = caller.access.user().is_some();
+        let is_user = access.user().is_some();
         let (mut open, max) = match is_user {
             true => (self.of_users.lock(), USER_SESSIONS_KEPT),
             false => (self.open.lock(), SESSIONS_MAX),
         };
         open.retain(|session| !session.access().is_withdrawn());
-        let is_callers = |session: &Arc<Session>| {
-            session.scope() == scope && session.access().is_same(&caller.access)
-        };
+        let is_callers =
+            |session: &Arc<Session>| session.scope() == scope && session.access().is_same(access);
         let session = match open.iter().position(is_callers) {
             Some(place) => open.remove(place),
             None => {
                 let is_idle = |session: &Arc<Session>| Arc::strong_count(session) == 1;
                 if is_user {
                     // The sessions of the user's other tokens count towards its limit.
-                    open.retain(|other| {
-                        other.access().name() != caller.access.name() || !is_idle(other)
-                    });
+                    open.retain(|other| other.access().name() != access.name() || !is_idle(other));
                 }
                 while open.len() >= max
                     && let Some(idle) = open.iter().position(is_idle)
@@ -69,9 +66,7 @@ impl PublisherSessions {
                 if open.len() >= max && !is_user {
                     return Err(PublisherError::Busy);
                 }
-                // The session never subscribes, so it needs no inbox.
-                let (session, _) = caller.open_session(scope.clone())?;
-                Arc::new(session)
+                Arc::new(open_new()?)
             }
         };
         open.push(Arc::clone(&session));
@@ -85,8 +80,7 @@ const USER_SESSIONS_KEPT: usize = 256;
 
 #[cfg(test)]
 mod tests {
-    use tidings::access::Access;
-    use tidings::{Config, Node};
+    use tidings::{Config, Node, SessionOptions};
 
     use super::*;
 
@@ -98,33 +92,32 @@ mod tests {
     async fn a_scope_has_one_publisher_and_only_so_many_are_kept() {
         let node = Node::start(Config::default(), None).await.unwrap();
         let publishers = PublisherSessions::default();
-        let caller = Caller {
-            token: None,
-            access: Access::default(),
-            is_open_access: true,
-            home: Scope::default(),
-            node: node.clone(),
+        let access = Access::default();
+        let session = |number| {
+            let options = SessionOptions {
+                scope: scope(number),
+                access: access.clone(),
+                ..SessionOptions::default()
+            };
+            publishers.session(&access, &scope(number), || Ok(node.session(options)?.0))
         };
-        let first = publishers.session(&caller, &scope(0)).unwrap();
-        assert!(Arc::ptr_eq(
-            &first,
-            &publishers.session(&caller, &scope(0)).unwrap()
-        ));
+        let first = session(0).unwrap();
+        assert!(Arc::ptr_eq(&first, &session(0).unwrap()));
         for number in 1..=3 * SESSIONS_MAX {
-            publishers.session(&caller, &scope(number)).unwrap();
+            session(number).unwrap();
         }
         assert_eq!(node.stats().sessions, SESSIONS_MAX);
-        let again = publishers.session(&caller, &scope(0)).unwrap();
+        let again = session(0).unwrap();
         assert!(
             Arc::ptr_eq(&first, &again),
             "who is at it keeps its session"
         );
 
         let all: Vec<_> = (1..SESSIONS_MAX)
-            .map(|number| publishers.session(&caller, &scope(number)).unwrap())
+            .map(|number| session(number).unwrap())
             .collect();
-        assert!(publishers.session(&caller, &scope(SESSIONS_MAX)).is_err());
+        assert!(session(SESSIONS_MAX).is_err());
         drop(all);
-        assert!(publishers.session(&caller, &scope(SESSIONS_MAX)).is_ok());
+        assert!(session(SESSIONS_MAX).is_ok());
     }
 }

@@ -79,6 +79,9 @@ impl FromRequestParts<HttpState> for Caller {
             token: admitted.token,
             is_open_access: admitted.is_open_access,
             node: state.node.clone(),
+            publishers: Arc::clone(&state.publishers),
+            long_requests: state.watchers.clone(),
+            long_answers: state.builder.clone(),
         })
     }
 }

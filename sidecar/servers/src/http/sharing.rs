@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use super::error::Error;
 use crate::callers::caller::Caller;
-use crate::callers::long_answers::LongAnswerPool;
 use crate::drains::call_drain::CallDrain;
 use link::NodeLink;
 use session::Session;
@@ -30,7 +29,6 @@ pub(super) use switchboard::{Input, Reply};
 #[derive(Debug)]
 pub(super) struct HostSessions {
     entries: Mutex<Vec<Entry>>,
-    builder: LongAnswerPool,
     drain: CallDrain,
 }
 
@@ -55,10 +53,9 @@ struct Entry {
 }
 
 impl HostSessions {
-    pub(super) fn new(builder: LongAnswerPool, drain: CallDrain) -> Self {
+    pub(super) fn new(drain: CallDrain) -> Self {
         Self {
             entries: Mutex::default(),
-            builder,
             drain,
         }
     }
@@ -87,7 +84,7 @@ impl HostSessions {
             ));
         }
         make_room(&mut entries, host)?;
-        let link = NodeLink::open(host, name, self.builder.clone())?;
+        let link = NodeLink::open(host, name)?;
         let (inputs, received) = mpsc::channel(16);
         let session = Session::new(link, name, matches!(key, Key::Label(_)));
         entries.push(Entry {

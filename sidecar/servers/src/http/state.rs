@@ -11,13 +11,11 @@ use super::overview::Overviews;
 use super::process_usage::ProcessUsage;
 use super::sharing::HostSessions;
 use crate::auth::Identities;
-use crate::callers::caller::Caller;
 use crate::callers::long_answers::LongAnswerPool;
 use crate::callers::long_requests::LongRequestSlots;
 use crate::callers::publishers::PublisherSessions;
 use crate::gateway::{Clients, Gateway};
 use crate::mcp::Mcp;
-use crate::operations::context::Context;
 use crate::reloads::Reloads;
 use crate::tls::status::CertificateStatus;
 use crate::token_revocations::Revoker;
@@ -56,13 +54,6 @@ pub(super) struct HttpState {
 }
 
 impl HttpState {
-    pub(super) fn for_operation(&self, caller: &Caller) -> Context {
-        let mut context =
-            Context::of_caller(caller, &self.publishers, &self.watchers, &self.builder);
-        context.spans_scopes = true;
-        context
-    }
-
     /// Returns the node's name and incarnation. They take the place of the NATS server's ID.
     pub(super) fn id(&self) -> String {
         format!("{}-{}", self.node.name(), self.node.incarnation())

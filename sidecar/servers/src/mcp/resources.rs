@@ -28,7 +28,7 @@ use crate::api::message::MessageResult;
 use crate::callers::caller::Caller;
 use crate::callers::long_requests::TooManyLongRequests;
 use crate::operations::cluster::{ListMembers, ListNodes, ListTopics, PageItems};
-use crate::operations::context::OperationError;
+use crate::operations::context::{Context, OperationError};
 use crate::operations::definition::Request;
 
 /// The resource that a URI names. Topics are in the caller's own scope.
@@ -108,19 +108,19 @@ impl ResourceUri {
             Self::Stream(id, from) => {
                 let scope = caller.publish_scope(None)?;
                 // This can take long, because the stream's node has to answer.
-                let _place = shared.long_requests.acquire(&caller.access)?;
+                let _place = caller.long_request_slot()?;
                 let (session, _) = caller.open_session(scope)?;
                 Ok(stream_page::read(session.follow(&id, from)?, uri).await?)
             }
             Self::NamedStream(name) => {
                 let scope = caller.publish_scope(None)?;
-                let _place = shared.long_requests.acquire(&caller.access)?;
+                let _place = caller.long_request_slot()?;
                 let (session, _) = caller.open_session(scope)?;
                 let found = session.find_stream(&name, None, Duration::ZERO).await?;
                 Ok(stream_page::read(session.follow(&found.id, 0)?, uri).await?)
             }
             Self::Nodes => {
-                let nodes = ListNodes {}.run(&shared.for_operation(caller)).await?;
+                let nodes = ListNodes {}.run(&Context::of_caller(caller)).await?;
                 Ok(vec![json(&NodesResult::new(nodes), uri)])
             }
             Self::Topics => {
@@ -131,7 +131,7 @@ impl ResourceUri {
                     after: None,
                     after_scope: None,
                 };
-                let page = request.run(&shared.for_operation(caller)).await?;
+                let page = request.run(&Context::of_caller(caller)).await?;
                 Ok(vec![json(&TopicsResult::from(page), uri)])
             }
             Self::Members(topic) => {
@@ -143,7 +143,7 @@ impl ResourceUri {
                     after: None,
                     wants_total: true,
                 };
-                let page = request.run(&shared.for_operation(caller)).await?;
+                let page = request.run(&Context::of_caller(caller)).await?;
                 Ok(vec![json(&MembersResult::from(page), uri)])
             }
         }

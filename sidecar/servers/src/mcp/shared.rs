@@ -13,10 +13,6 @@ use super::inbox::owner::Owner;
 use super::inbox::remote_inbox::RemoteInbox;
 use super::pending_receives::PendingReceives;
 use crate::callers::caller::Caller;
-use crate::callers::long_answers::LongAnswerPool;
-use crate::callers::long_requests::LongRequestSlots;
-use crate::callers::publishers::PublisherSessions;
-use crate::operations::context::Context;
 
 /// The state that all requests share.
 #[derive(Debug)]
@@ -24,14 +20,8 @@ pub(super) struct Shared {
     pub(super) node: Node,
     pub(super) config: McpConfig,
     pub(super) inboxes: Arc<Inboxes>,
-    /// The sessions of callers that publish.
-    pub(super) publishers: Arc<PublisherSessions>,
-    /// Places for calls that wait or listen.
-    pub(super) long_requests: LongRequestSlots,
     /// The calls that wait for messages.
     pub(super) pending_receives: PendingReceives,
-    /// Builds long answers.
-    pub(super) long_answers: LongAnswerPool,
 }
 
 /// The attached agent that has sent a request.
@@ -85,15 +75,6 @@ impl Shared {
             Ok(FoundInbox::Elsewhere(inbox)) => _ = inbox.repeat(call.cursor).await,
             Err(_) => {}
         }
-    }
-
-    pub(super) fn for_operation(&self, caller: &Caller) -> Context {
-        Context::of_caller(
-            caller,
-            &self.publishers,
-            &self.long_requests,
-            &self.long_answers,
-        )
     }
 
     /// Finds the agent that this caller has attached to this node.

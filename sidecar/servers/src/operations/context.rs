@@ -14,8 +14,8 @@ use tokio::time::timeout;
 
 use crate::callers::caller::Caller;
 use crate::callers::long_answers::{LongAnswerError, LongAnswerPool};
-use crate::callers::long_requests::{LongRequestSlot, LongRequestSlots, TooManyLongRequests};
-use crate::callers::publishers::{PublisherError, PublisherSessions};
+use crate::callers::long_requests::{LongRequestSlot, TooManyLongRequests};
+use crate::callers::publishers::PublisherError;
 
 /// The circumstances of one request.
 pub(crate) struct Context {
@@ -37,11 +37,7 @@ enum Origin {
         history: History,
     },
     /// A request over HTTP or MCP borrows a session in the scope that it names.
-    Request {
-        caller: Caller,
-        publishers: Arc<PublisherSessions>,
-        long_requests: LongRequestSlots,
-    },
+    Request(Caller),
 }
 
 /// The jobs of a scope, with the session and the slot that a request has borrowed for them.
@@ -84,18 +80,12 @@ impl Context {
         Self::new(node, origin, long_answers)
     }
 
-    pub(crate) fn of_caller(
-        caller: &Caller,
-        publishers: &Arc<PublisherSessions>,
-        long_requests: &LongRequestSlots,
-        long_answers: &LongAnswerPool,
-    ) -> Self {
-        let origin = Origin::Request {
-            caller: caller.clone(),
-            publishers: Arc::clone(publishers),
-            long_requests: long_requests.clone(),
-        };
-        Self::new(&caller.node, origin, long_answers)
+    pub(crate) fn of_caller(caller: &Caller) -> Self {
+        Self::new(
+            &caller.node,
+            Origin::Request(caller.clone()),
+            &caller.long_answers,
+        )
     }
 
     fn new(node: &Node, origin: Origin, long_answers: &LongAnswerPool) -> Self {
@@ -112,7 +102,7 @@ impl Context {
     pub(crate) fn readable_scope(&self, named: Option<Scope>) -> Result<Scope, OperationError> {
         match &self.origin {
             Origin::Client { scope, .. } => refuse_scope(named).map(|()| scope.clone()),
-            Origin::Request { caller, .. } => Ok(caller.readable_scope(named)?),
+            Origin::Request(caller) => Ok(caller.readable_scope(named)?),
         }
     }
 
@@ -128,7 +118,7 @@ impl Context {
                 self.node.may_see_members(access, scope, scope, topics)?;
                 Ok(scope.clone())
             }
-            Origin::Request { caller, .. } => Ok(caller.scope_of_members(named, topics)?),
+            Origin::Request(caller) => Ok(caller.scope_of_members(named, topics)?),
         }
     }
 
@@ -138,9 +128,7 @@ impl Context {
         named: Option<Scope>,
     ) -> Result<Option<Scope>, OperationError> {
         match &self.origin {
-            Origin::Request { caller, .. } if self.spans_scopes => {
-                Ok(caller.readable_scopes(named)?)
-            }
+            Origin::Request(caller) if self.spans_scopes => Ok(caller.readable_scopes(named)?),
             _ => self.readable_scope(named).map(Some),
         }
     }
@@ -149,36 +137,27 @@ impl Context {
     pub(super) fn history(&self, named: Option<Scope>) -> Result<History, OperationError> {
         match &self.origin {
             Origin::Client { history, .. } => refuse_scope(named).map(|()| history.clone()),
-            Origin::Request {
-                caller, publishers, ..
-            } => Ok(publishers
-                .session(caller, &caller.publish_scope(named)?)?
-                .history()),
+            Origin::Request(caller) => {
+                let scope = caller.publish_scope(named)?;
+                Ok(caller.shared_session(&scope)?.history())
+            }
         }
     }
 
     /// Returns the jobs of the named scope, or else of the caller's own, for a brief request.
     pub(super) fn jobs(&self, named: Option<Scope>) -> Result<BorrowedJobs, OperationError> {
-        match &self.origin {
-            Origin::Client { jobs, .. } => {
-                refuse_scope(named)?;
-                Ok(BorrowedJobs {
-                    jobs: jobs.clone(),
-                    _session: None,
-                    _slot: None,
-                })
+        let (jobs, session) = match &self.origin {
+            Origin::Client { jobs, .. } => refuse_scope(named).map(|()| (jobs.clone(), None))?,
+            Origin::Request(caller) => {
+                let session = caller.shared_session(&caller.publish_scope(named)?)?;
+                (session.jobs(), Some(session))
             }
-            Origin::Request {
-                caller, publishers, ..
-            } => {
-                let session = publishers.session(caller, &caller.publish_scope(named)?)?;
-                Ok(BorrowedJobs {
-                    jobs: session.jobs(),
-                    _session: Some(session),
-                    _slot: None,
-                })
-            }
-        }
+        };
+        Ok(BorrowedJobs {
+            jobs,
+            _session: session,
+            _slot: None,
+        })
     }
 
     /// Like [`jobs`](Self::jobs), for a request that takes long. Such a request opens its own session,
@@ -187,16 +166,11 @@ impl Context {
         &self,
         named: Option<Scope>,
     ) -> Result<BorrowedJobs, OperationError> {
-        let Origin::Request {
-            caller,
-            long_requests,
-            ..
-        } = &self.origin
-        else {
+        let Origin::Request(caller) = &self.origin else {
             return self.jobs(named);
         };
         let scope = caller.publish_scope(named)?;
-        let slot = long_requests.acquire(&caller.access)?;
+        let slot = caller.long_request_slot()?;
         let (session, _) = caller.open_session(scope)?;
         Ok(BorrowedJobs {
             jobs: session.jobs(),

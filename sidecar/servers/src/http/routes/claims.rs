@@ -183,7 +183,7 @@ async fn claim(
     Query(query): Query<ClaimQuery>,
     body: Body,
 ) -> Result<Response, Error> {
-    let place = state.watchers.acquire(&caller.access)?;
+    let place = caller.long_request_slot()?;
     let opened = state.node.session(query.session_options(&caller)?);
     let (session, inbox) = opened.map_err(Error::unavailable)?;
     session.show_senders();

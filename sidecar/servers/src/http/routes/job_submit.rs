@@ -24,6 +24,7 @@ use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
 use crate::interface::route::{Field, Route};
+use crate::operations::context::Context;
 use crate::operations::jobs::RequestWait;
 use crate::submission::job_options::{self, JOB_OPTIONS};
 use crate::submission::job_receipt;
@@ -161,13 +162,9 @@ async fn submit(
     }
     let scope = caller.publish_scope(query.scope.clone())?;
     // A caller that cannot wait is refused before its job is stored.
-    let borrow = |_| {
-        state
-            .for_operation(&caller)
-            .jobs_for_long(Some(scope.clone()))
-    };
+    let borrow = |_| Context::of_caller(&caller).jobs_for_long(Some(scope.clone()));
     let jobs = query.wait.map(borrow).transpose()?;
-    let session = state.publishers.session(&caller, &scope)?;
+    let session = caller.shared_session(&scope)?;
     let bytes_max = state.node.config().limits.payload_bytes_max.get();
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;
     let _open = connection.keep_open();

@@ -188,7 +188,7 @@ async fn work(
         agent: query.agent,
         ..SessionOptions::default()
     };
-    let place = state.watchers.acquire(&caller.access)?;
+    let place = caller.long_request_slot()?;
     let (session, _) = state.node.session(options).map_err(Error::unavailable)?;
     // hyper notices a closed connection at once only if the request was read to its end.
     let bytes_max = state.node.config().limits.payload_bytes_max.get();

@@ -1,7 +1,6 @@
 //! The kept message of a topic.
 
 use axum::Json;
-use axum::extract::State;
 use axum::http::StatusCode;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -12,7 +11,6 @@ use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
-use crate::http::state::HttpState;
 use crate::interface::route::Route;
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -38,13 +36,12 @@ pub(super) fn add_routes(table: &mut RouteTable) {
 }
 
 async fn get(
-    State(state): State<HttpState>,
     caller: Caller,
     Path(topic): Path<Topic>,
     Query(query): Query<KeptQuery>,
 ) -> Result<Json<MessageEvent>, Error> {
     let scope = caller.publish_scope(query.scope)?;
-    let Some(kept) = state.publishers.session(&caller, &scope)?.kept(&topic)? else {
+    let Some(kept) = caller.shared_session(&scope)?.kept(&topic)? else {
         let problem = format!("{topic} has no kept message");
         return Err(Error::new(StatusCode::NOT_FOUND, problem).with_code("unknown"));
     };

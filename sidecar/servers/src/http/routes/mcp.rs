@@ -114,7 +114,7 @@ async fn serve(
         ));
     }
     let scope = caller.publish_scope(None)?;
-    let session = state.publishers.session(&caller, &scope)?;
+    let session = caller.shared_session(&scope)?;
     let (content, mut held) = match parts.method {
         Method::POST => {
             let bytes_max = body_bytes_max(&state.node);
@@ -180,7 +180,7 @@ async fn attach(
     if stopping.is_cancelled() {
         return Err(Error::unavailable("this node is leaving the cluster"));
     }
-    let place = state.watchers.acquire(&caller.access)?;
+    let place = caller.long_request_slot()?;
     let name = request.name.clone();
     let agent = state
         .mcp

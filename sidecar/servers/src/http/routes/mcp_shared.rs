@@ -94,10 +94,7 @@ async fn post(
             "the content type must be application/json",
         ));
     }
-    let held = state
-        .publishers
-        .session(&host, &host.publish_scope(None)?)?
-        .hold();
+    let held = host.shared_session(&host.publish_scope(None)?)?.hold();
     let (content, _held) = body::read(&connection, held, body, body_bytes_max(&state.node)).await?;
     let messages = match parse(&headers, content) {
         Ok(messages) => messages,
@@ -131,7 +128,7 @@ async fn get(
         return Ok(only_post());
     };
     let session = state.hosts.find(&host, &name.to_string(), &key);
-    let slot = state.watchers.acquire(&host.access)?;
+    let slot = host.long_request_slot()?;
     let replies = submit(session.ok_or_else(unknown_session)?, Vec::new()).await?;
     Ok(events(None, replies, (slot, connection.keep_open())))
 }
@@ -192,7 +189,7 @@ impl Post {
             return Ok(StatusCode::ACCEPTED.into_response());
         }
         let held = (
-            state.watchers.acquire(&host.access)?,
+            host.long_request_slot()?,
             connection.keep_open(),
             state.mcp.under_way.token(),
             (!first.is(LISTEN)).then(|| state.clients.shared_calls().calls.token()),

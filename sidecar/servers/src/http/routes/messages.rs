@@ -129,7 +129,7 @@ async fn follow(
     };
     let since = since.transpose().map_err(Error::bad_request)?;
     let (last, cursor) = since.map_or((None, None), |id| (id.place, id.cursor));
-    let place = state.watchers.acquire(&caller.access)?;
+    let place = caller.long_request_slot()?;
     let resumed = last.and_then(|(id, position)| {
         let feed = state.feeds.find(id)?;
         let is_same = feed.session.access().is_same(&caller.access)

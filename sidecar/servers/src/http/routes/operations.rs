@@ -79,8 +79,10 @@ impl FromRequestParts<HttpState> for Invocation {
 
     async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Error> {
         let caller = Caller::from_request_parts(parts, state).await?;
+        let mut context = Context::of_caller(&caller);
+        context.spans_scopes = true;
         Ok(Self {
-            context: state.for_operation(&caller),
+            context,
             path: Path::from_request_parts(parts, state).await?.0,
             query: Query::from_request_parts(parts, state).await?.0,
         })

@@ -12,7 +12,6 @@ use super::events;
 use super::topic::ScopeQuery;
 use crate::api::OverviewAnswer;
 use crate::callers::caller::Caller;
-use crate::callers::long_answers::LongAnswerPool;
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::overview::Latest;
@@ -45,11 +44,10 @@ async fn follow(
     Query(ScopeQuery { scope }): Query<ScopeQuery>,
 ) -> Result<Response, Error> {
     let scope = caller.readable_scopes(scope)?;
-    let place = state.watchers.acquire(&caller.access)?;
+    let place = caller.long_request_slot()?;
     let viewer = Viewer {
         scope,
         latest: state.overviews.watch(),
-        builder: state.builder,
         caller,
     };
     let events = unfold(viewer, async |mut viewer| {
@@ -63,7 +61,6 @@ struct Viewer {
     /// The scope whose topics the caller gets. `None` stands for all scopes.
     scope: Option<Scope>,
     latest: watch::Receiver<Latest>,
-    builder: LongAnswerPool,
 }
 
 impl Viewer {
@@ -80,7 +77,8 @@ impl Viewer {
         self.caller.check_view(self.scope.as_ref()).ok()?;
         let (caller, scope) = (self.caller.clone(), self.scope.clone());
         let build = move || serde_json::to_string(&visible(&overview, &caller, scope.as_ref()));
-        let data = self.builder.build_when_free(build).await.ok()?.ok()?;
+        let building = self.caller.long_answers.build_when_free(build);
+        let data = building.await.ok()?.ok()?;
         Some(Event::default().event("overview").data(data))
     }
 }

@@ -181,10 +181,8 @@ async fn publish(
     let waits_long = assured
         .as_ref()
         .is_some_and(|options| options.timeout.get() > ANSWER_MAX);
-    let _place = waits_long
-        .then(|| state.watchers.acquire(&caller.access))
-        .transpose()?;
-    let session = state.publishers.session(&caller, &scope)?;
+    let _place = waits_long.then(|| caller.long_request_slot()).transpose()?;
+    let session = caller.shared_session(&scope)?;
     let limits = &state.node.config().limits;
     let bytes_max = limits.payload_bytes_max.get();
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;

@@ -84,7 +84,7 @@ async fn watch(
         },
     };
     check_view(&caller, &watched)?;
-    let place = state.watchers.acquire(&caller.access)?;
+    let place = caller.long_request_slot()?;
     let feed = WatchFeed::new(&state.node, watched.clone(), state.builder).seen_by(&caller.access);
     let events = unfold(
         (feed, caller, watched),

@@ -14,7 +14,6 @@ use tracing::debug;
 
 use crate::api::WatchAnswer;
 use crate::callers::caller::Caller;
-use crate::callers::long_answers::LongAnswerPool;
 use crate::callers::watch_feed::WatchFeed;
 use crate::http::error::Error;
 use crate::message_options::audience;
@@ -35,7 +34,7 @@ pub(super) struct NodeLink {
 }
 
 impl NodeLink {
-    pub(super) fn open(host: &Caller, name: &str, builder: LongAnswerPool) -> Result<Self, Error> {
+    pub(super) fn open(host: &Caller, name: &str) -> Result<Self, Error> {
         let id = rand::random();
         let scope = host.publish_scope(None)?;
         let (session, inbox) = host
@@ -47,7 +46,8 @@ impl NodeLink {
         })?;
         session.show_senders();
         let member = session.subscribe(&own).map_err(Error::unavailable)?;
-        let feed = WatchFeed::new(&host.node, WatchFilter::Topic(scope, sharers), builder);
+        let watched = WatchFilter::Topic(scope, sharers);
+        let feed = WatchFeed::new(&host.node, watched, host.long_answers.clone());
         let changes = unfold(feed, async |mut feed| {
             let changes = feed
                 .next(Instant::now() + Duration::from_secs(3600))

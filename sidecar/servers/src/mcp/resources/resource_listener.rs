@@ -53,7 +53,7 @@ impl ResourceListener {
             followed: Vec::new(),
             session: None,
             look_at: Instant::now(),
-            _place: shared.long_requests.acquire(&caller.access)?,
+            _place: caller.long_request_slot()?,
         };
         let uris: BTreeSet<_> = uris.iter().collect();
         let max = shared.config.resources_per_listener_max.get();
@@ -164,7 +164,7 @@ impl ResourceListener {
             }
             (viewed, changed)
         };
-        let (viewed, seen) = self.shared.long_answers.build_when_free(look).await.ok()?;
+        let (viewed, seen) = self.caller.long_answers.build_when_free(look).await.ok()?;
         self.viewed = viewed;
         changed.extend(seen);
         Some(changed)

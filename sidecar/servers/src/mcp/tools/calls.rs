@@ -33,6 +33,7 @@ use crate::mcp::inbox::agent_inbox;
 use crate::mcp::inbox::cursor::Cursor;
 use crate::mcp::inbox::reader::Wanted;
 use crate::mcp::shared::{AttachedCaller, FoundInbox, Shared};
+use crate::operations::context::Context;
 
 /// A call of a tool.
 pub(crate) struct Call<'a> {
@@ -82,8 +83,7 @@ impl Call<'_> {
             "report_job" => to_value(self.report_job(parse_arguments(given)?).await?),
             "get_job" => to_value(self.get_job(parse_arguments(given)?).await?),
             _ => {
-                return operation_tools::call(name, given, self.shared.for_operation(self.caller))
-                    .await;
+                return operation_tools::call(name, given, Context::of_caller(self.caller)).await;
             }
         };
         Ok(Some(result))
@@ -121,7 +121,7 @@ impl Call<'_> {
         }
         let scope = self.publish_scope(given.scope.clone())?;
         let message = build_published(given)?;
-        let session = self.shared.publishers.session(self.caller, &scope)?;
+        let session = self.caller.shared_session(&scope)?;
         let receipt = session.broadcast_async(message, Default::default()).await?;
         Ok(agent_inbox::wait_for_room(&session, receipt, wait).await)
     }
@@ -236,7 +236,7 @@ impl Call<'_> {
         &self,
         taking: impl Future<Output = Result<T, ToolError>>,
     ) -> Result<T, ToolError> {
-        let _place = self.shared.long_requests.acquire(&self.caller.access)?;
+        let _place = self.caller.long_request_slot()?;
         let pending_receives = &self.shared.pending_receives;
         let cancelled = pending_receives.begin(&self.context.id, &self.caller.access);
         let _end = cancelled.drop_guard_ref();

@@ -19,6 +19,7 @@ use crate::mcp::format::parsing::{build_message, check_range, parse_argument, pa
 use crate::mcp::format::tool_error::ToolError;
 use crate::mcp::inbox::taken_jobs::{Pickup, WAIT_MIN};
 use crate::mcp::shared::FoundInbox;
+use crate::operations::context::Context;
 use crate::operations::definition::Request;
 use crate::operations::jobs::{GetJob, RequestWait};
 use crate::submission::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
@@ -32,13 +33,9 @@ impl Call<'_> {
         let scope = self.publish_scope(given.scope)?;
         // An agent that cannot wait is refused before its job is stored.
         let wait = job_wait(given.wait_seconds)?;
-        let borrow = |_| {
-            self.shared
-                .for_operation(self.caller)
-                .jobs_for_long(Some(scope.clone()))
-        };
+        let borrow = |_| Context::of_caller(self.caller).jobs_for_long(Some(scope.clone()));
         let jobs = wait.map(borrow).transpose()?;
-        let session = self.shared.publishers.session(self.caller, &scope)?;
+        let session = self.caller.shared_session(&scope)?;
         let submitter = self.attached_session(&scope).unwrap_or(&session);
         let topic = message.topic.clone();
         let stored = submitter.submit(message, &options);
@@ -78,7 +75,7 @@ impl Call<'_> {
 
     /// Adds the times of a job to its receipt, so that a model can check how its words were understood.
     async fn add_times(&self, scope: &Scope, result: &mut SubmitJobResult) -> Option<()> {
-        let session = self.shared.publishers.session(self.caller, scope).ok()?;
+        let session = self.caller.shared_session(scope).ok()?;
         let job = session.jobs().get(result.id).await.ok()?;
         result.due = job.due.map(utc);
         result.next_runs = job.next_runs().take(3).map(utc).collect();
@@ -200,7 +197,7 @@ impl Call<'_> {
             scope: parse_optional("scope", given.scope)?,
             wait,
         };
-        let context = self.shared.for_operation(self.caller);
+        let context = Context::of_caller(self.caller);
         let job = match wait {
             Some(_) => self.with_progress(request.run(&context)).await??,
             None => request.run(&context).await?,

@@ -30,7 +30,7 @@ impl Call<'_> {
         if sessions.iter().any(reads_it) {
             return None;
         }
-        let session = self.shared.publishers.session(self.caller, scope).ok()?;
+        let session = self.caller.shared_session(scope).ok()?;
         let known = timeout(LOOK_MAX, session.jobs().topics(Some(pattern)))
             .await
             .ok()?

@@ -51,7 +51,7 @@ impl Call<'_> {
             return Err(ToolError::argument("scope", "name the scope of `inbox`"));
         }
         asker.show_senders();
-        let _place = self.shared.long_requests.acquire(&self.caller.access)?;
+        let _place = self.caller.long_request_slot()?;
         let publish = |request| async {
             match &inbox {
                 Some(FoundInbox::Elsewhere(inbox)) => publish_there(inbox, given, request).await,
@@ -67,7 +67,7 @@ impl Call<'_> {
     pub(super) fn get(&self, given: GetArguments) -> Result<GetResult, ToolError> {
         let topic = parse_argument("topic", &given.topic)?;
         let scope = self.publish_scope(given.scope)?;
-        let session = self.shared.publishers.session(self.caller, &scope)?;
+        let session = self.caller.shared_session(&scope)?;
         let Some(kept) = session.kept(&topic)? else {
             return Ok(GetResult::default());
         };

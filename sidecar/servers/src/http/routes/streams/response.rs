@@ -145,7 +145,7 @@ impl Reader {
             Some(last) => EventId::parse(last).ok_or_else(unknown_event)?,
         };
         let scope = caller.publish_scope(query.scope)?;
-        let place = state.watchers.acquire(&caller.access)?;
+        let place = caller.long_request_slot()?;
         let (session, _) = caller.open_session(scope).map_err(Error::unavailable)?;
         Ok(Some(Self {
             session: Arc::new(session),

@@ -119,8 +119,8 @@ async fn write(
 ) -> Result<Response, Error> {
     let reader_timeout = query.reader_timeout()?;
     let scope = caller.publish_scope(query.scope)?;
-    let place = state.watchers.acquire(&caller.access)?;
-    let session = state.publishers.session(&caller, &scope)?;
+    let place = caller.long_request_slot()?;
+    let session = caller.shared_session(&scope)?;
     let writer = stream_options::open(&session, reader_timeout)?;
     Ok(respond(state, &connection, writer, body, (session, place)))
 }
@@ -139,7 +139,7 @@ async fn write_named(
     options.once = naming.once;
     options.reader_timeout = query.reader_timeout()?;
     let scope = caller.publish_scope(query.scope)?;
-    let place = state.watchers.acquire(&caller.access)?;
+    let place = caller.long_request_slot()?;
     let (session, inbox) = caller.open_session(scope).map_err(Error::unavailable)?;
     let _open = Arc::clone(&connection).keep_open();
     let writer = session.stream_named(&name, options).await?;
