@@ -4,8 +4,10 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use tidings::NodeId;
 use tokio::time::Instant;
+
+use crate::api::{MembershipAnswer, WatchAnswer};
 
 /// A random number that identifies a sharer or a caller for as long as it runs.
 pub type PeerId = u64;
@@ -46,31 +48,6 @@ pub struct Load {
     pub session_expiry_secs: u64,
 }
 
-/// The events of a watch, as far as the roster needs them.
-#[derive(Debug, Deserialize)]
-#[serde(tag = "event", rename_all = "kebab-case")]
-pub enum Change {
-    Snapshot {
-        members: Vec<Membership>,
-        more: bool,
-    },
-    #[serde(alias = "updated")]
-    Joined(Membership),
-    Left(Membership),
-    NodeDown {
-        node: String,
-    },
-}
-
-#[derive(Debug, Deserialize)]
-pub struct Membership {
-    topic: String,
-    node: String,
-    member: String,
-    #[serde(default)]
-    metadata: Value,
-}
-
 #[derive(Debug)]
 pub struct Peer {
     pub id: PeerId,
@@ -83,19 +60,22 @@ pub struct Peer {
 pub struct Roster {
     pub present: HashMap<String, Peer>,
     /// The node of each member that has just left, and the time.
-    leaving: HashMap<String, (String, Instant)>,
+    leaving: HashMap<String, (NodeId, Instant)>,
 }
 
 impl Roster {
-    pub fn apply(&mut self, change: Change, now: Instant) {
-        match change {
-            Change::Snapshot { members, .. } => members.into_iter().for_each(|one| self.add(one)),
-            Change::Joined(membership) => self.add(membership),
-            Change::Left(Membership { member, node, .. }) => {
-                self.present.remove(&member);
-                self.leaving.insert(member, (node, now));
+    pub fn apply(&mut self, event: WatchAnswer, now: Instant) {
+        match event {
+            WatchAnswer::Snapshot { members, .. } => members.iter().for_each(|one| self.add(one)),
+            WatchAnswer::Joined(membership) | WatchAnswer::Updated(membership) => {
+                self.add(&membership)
             }
-            Change::NodeDown { node } => self.leaving.retain(|_, (of, _)| *of != node),
+            WatchAnswer::Left { member, node, .. } => {
+                self.present.remove(&member.to_string());
+                self.leaving.insert(member.to_string(), (node, now));
+            }
+            WatchAnswer::NodeDown { node, .. } => self.leaving.retain(|_, (of, _)| *of != node),
+            WatchAnswer::NodeUp(_) | WatchAnswer::Gap { .. } => {}
         }
     }
 
@@ -111,13 +91,13 @@ impl Roster {
         ended.map(|(member, _)| member).collect()
     }
 
-    fn add(&mut self, membership: Membership) {
-        if let Some((_, _, id)) = parse_topic(&membership.topic) {
-            let load = serde_json::from_value(membership.metadata).ok();
-            let node = membership.node;
-            self.leaving.remove(&membership.member);
-            self.present
-                .insert(membership.member, Peer { id, node, load });
+    fn add(&mut self, MembershipAnswer { topic, member, .. }: &MembershipAnswer) {
+        if let Some((_, _, id)) = parse_topic(topic.as_str()) {
+            let load = serde_json::from_str(member.metadata.as_json()).ok();
+            let node = member.node.to_string();
+            let member = member.member.to_string();
+            self.leaving.remove(&member);
+            self.present.insert(member, Peer { id, node, load });
         }
     }
 }
@@ -135,11 +115,15 @@ mod tests {
     fn member_of_a_node_that_is_down_has_not_ended() {
         let mut roster = Roster::default();
         let now = Instant::now();
-        for (event, node) in [("left", "n1"), ("left", "n2"), ("node-down", "n1")] {
-            let event = json!({ "event": event, "node": node, "member": node, "topic": "t" });
+        let [first, second] = [1, 2].map(|number| format!("00000000-0000-7000-8000-{number:012}"));
+        for event in [
+            json!({ "event": "left", "scope": "s", "topic": "t", "node": "n1", "member": first }),
+            json!({ "event": "left", "scope": "s", "topic": "t", "node": "n2", "member": second }),
+            json!({ "event": "node-down", "node": "n1", "incarnation": 1, "left": false }),
+        ] {
             roster.apply(serde_json::from_value(event).unwrap(), now);
             assert!(roster.take_ended(now).is_empty());
         }
-        assert_eq!(roster.take_ended(now + NODE_DOWN_LAG), ["n2"]);
+        assert_eq!(roster.take_ended(now + NODE_DOWN_LAG), [second]);
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use futures::StreamExt;
 use futures::stream::{BoxStream, unfold};
-use serde_json::json;
 use tidings::errors::BroadcastError;
 use tidings::view::WatchFilter;
 use tidings::{BroadcastOptions, Delivery, Inbox, Message, Pattern, Session};
@@ -74,9 +73,7 @@ impl NodeLink {
                 return Ok(wire::decode(&headers, &message.payload));
             },
             Some(changes) = self.changes.next() => for change in changes {
-                if let Ok(change) = serde_json::from_value(json!(change)) {
-                    self.roster.apply(change, Instant::now());
-                }
+                self.roster.apply(change, Instant::now());
             },
             ended = self.session.disallowed() => {
                 allowed_topics(&self.host, &self.session, &self.name, self.id)?;

@@ -1,21 +1,18 @@
 //! `tidings mcp use`: runs a caller for the host on standard input and output.
 
 use std::future::poll_fn;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use tidings_servers::api::McpAgentName;
-use tidings_servers::sharing::caller::{Caller, Link};
+use tidings_servers::sharing::caller::Caller;
 use tokio::io::{Stdin, Stdout, stdin, stdout};
 use tokio::time::{Instant, timeout};
 
-use super::channel::{Channel, Kind};
 use super::endpoint::{Endpoint, Event};
 use super::lines::{LINE_BYTES_MAX, Line};
 use super::pipe::{Pipe, Piped};
-use super::roster::Roster;
 use super::rpc::Rpc;
-use super::wire::{NodeInfo, Remote};
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::output;
 use crate::cli::signals::StopSignals;
@@ -78,28 +75,6 @@ async fn run(caller: &mut Caller<Endpoint>, host: &mut Pipe<Stdin, Stdout>) -> a
         caller.log.drain(..).for_each(output::write_stderr);
     }
     Ok(())
-}
-
-impl Link for Endpoint {
-    fn node(&self) -> Option<NodeInfo> {
-        self.node
-    }
-
-    fn roster(&self) -> &Roster {
-        &self.roster
-    }
-
-    fn unix_time(&self) -> Duration {
-        UNIX_EPOCH.elapsed().unwrap_or_default()
-    }
-
-    fn control(&self, to: &Remote, session: u64, kind: Kind) {
-        Endpoint::control(self, to, session, kind);
-    }
-
-    fn transmit(&self, to: &Remote, channel: &mut Channel, now: Instant) {
-        Endpoint::transmit(self, to, channel, now);
-    }
 }
 
 /// A script may close its end right after its last request.

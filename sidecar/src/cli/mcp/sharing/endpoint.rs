@@ -1,20 +1,21 @@
 //! The connection of a sharer or a caller to its node, which it restores when it is lost.
 
 use std::collections::HashSet;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use serde_json::Value;
 use tidings::{Message, Metadata, Pattern, Topic};
-use tidings_servers::api::ErrorAnswer;
+use tidings_servers::api::{ErrorAnswer, WatchAnswer};
 use tidings_servers::mcp_json::parse_answer;
+use tidings_servers::sharing::caller::Link;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::channel::{Channel, Frame, Kind};
-use super::roster::{CALLER, Change, Load, PeerId, Roster, SHARER, topic};
+use super::roster::{CALLER, Load, PeerId, Roster, SHARER, topic};
 use super::wire::{self, Head, NodeInfo};
 pub(super) use super::wire::{Remote, UNVERIFIED};
 use crate::cli::client::connection::{Client, is_denial, is_forbidden};
@@ -49,7 +50,7 @@ pub(super) enum Event {
 enum Incoming {
     Connected(NodeInfo),
     Lost,
-    Change(Change),
+    Change(WatchAnswer),
     Frame(Remote, Frame),
 }
 
@@ -128,14 +129,36 @@ impl Endpoint {
         self.roster.has(&remote.member, remote.id)
     }
 
-    pub(super) fn control(&self, to: &Remote, session: u64, kind: Kind) {
+    /// Sends the remaining frames, and leaves.
+    pub(super) async fn close(self) {
+        drop((self.outgoing, self.incoming));
+        if self.node.is_some() {
+            let _ = timeout(Duration::from_secs(1), self.connection).await;
+        }
+    }
+}
+
+impl Link for Endpoint {
+    fn node(&self) -> Option<NodeInfo> {
+        self.node
+    }
+
+    fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    fn unix_time(&self) -> Duration {
+        UNIX_EPOCH.elapsed().unwrap_or_default()
+    }
+
+    fn control(&self, to: &Remote, session: u64, kind: Kind) {
         let _ = self
             .outgoing
             .try_send((to.clone(), Frame::control(session, kind)));
     }
 
     /// Sends the frames that are due.
-    pub(super) fn transmit(&self, to: &Remote, channel: &mut Channel, now: Instant) {
+    fn transmit(&self, to: &Remote, channel: &mut Channel, now: Instant) {
         let Some(node) = self.node else { return };
         let bytes_max = if self.reaches(to) {
             node.data_bytes_max
@@ -146,14 +169,6 @@ impl Endpoint {
             && let Some(frame) = channel.next_frame(bytes_max, now)
         {
             permit.send((to.clone(), frame));
-        }
-    }
-
-    /// Sends the remaining frames, and leaves.
-    pub(super) async fn close(self) {
-        drop((self.outgoing, self.incoming));
-        if self.node.is_some() {
-            let _ = timeout(Duration::from_secs(1), self.connection).await;
         }
     }
 }
@@ -230,7 +245,7 @@ impl Connection {
             tokio::select! {
                 received = client.next() => match received {
                     Ok(message) => if let Some(incoming) = decode(&message)? {
-                        let is_complete = matches!(incoming, Incoming::Change(Change::Snapshot { more: false, .. }));
+                        let is_complete = matches!(incoming, Incoming::Change(WatchAnswer::Snapshot { more: false, .. }));
                         let _ = self.incoming.send(incoming).await;
                         if is_complete {
                             let _ = self.incoming.send(Incoming::Connected(node)).await;

@@ -23,6 +23,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tidings_servers::api::McpAgentName;
+use tidings_servers::sharing::caller::Link;
 use tokio::time::Instant;
 
 use self::common::Common;
