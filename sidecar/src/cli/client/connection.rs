@@ -44,6 +44,8 @@ pub(crate) struct Client {
     /// The host that the node's certificate was checked for. `None` without TLS.
     pub(super) tls_name: Option<String>,
     subscriptions: u64,
+    /// The subject on which requests are answered, from the first request on.
+    inbox: Option<Topic>,
     unanswered_pings: usize,
     /// When the client last received an operation from the node or sent a PING, whichever is later.
     quiet_since: Instant,
@@ -155,6 +157,7 @@ impl Client {
             info: Info::default(),
             tls_name: None,
             subscriptions: 0,
+            inbox: None,
             unanswered_pings: 0,
             quiet_since: Instant::now(),
             heard_at: Instant::now(),
@@ -308,12 +311,15 @@ impl Client {
             .await
     }
 
-    /// Subscribes to a new unique subject for answers.
-    pub(crate) async fn open_inbox(&mut self) -> anyhow::Result<Topic> {
+    /// Returns the connection's unique subject for answers, and subscribes to it on first use.
+    pub(crate) async fn inbox(&mut self) -> anyhow::Result<Topic> {
+        if let Some(inbox) = &self.inbox {
+            return Ok(inbox.clone());
+        }
         let inbox = format!("_INBOX.{:032x}", rand::random::<u128>());
         let inbox = Topic::parse(&inbox).expect("it has letters, digits and dots");
         self.subscribe(&Pattern::from(&inbox), None).await?;
-        Ok(inbox)
+        Ok(self.inbox.insert(inbox).clone())
     }
 
     /// Waits until the node has processed everything that was sent so far.
@@ -341,13 +347,16 @@ impl Client {
 
     /// Waits until all nodes have this client's subscriptions in their routes, for up to `limit`.
     pub(crate) async fn barrier(&mut self, limit: Duration) -> anyhow::Result<BarrierReport> {
-        let reply = self.open_inbox().await?;
+        // The request has an inbox of its own, which ends with it.
+        let usual = self.inbox.take();
+        let reply = self.inbox().await?;
         let sid = self.subscriptions;
         // A role may forbid both the inbox and the request, and each refusal is an error of its own.
         self.flush().await?;
         let wait = tidings::config::format_duration(limit);
         let request = Message::new("$TIDINGS.barrier".parse()?, wait);
-        let answer = self.request(request, &reply, limit).await;
+        let answer = self.request(request, limit).await;
+        self.inbox = usual;
         self.unsubscribe(sid, None).await?;
         let answer = answer?;
         self.flush().await?;
@@ -355,15 +364,14 @@ impl Client {
         serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
     }
 
-    /// Sends a request that the node answers in JSON on `inbox`, within `wait_max`. An answer that
-    /// reports an error is returned as one.
+    /// Sends a request that the node answers in JSON within `wait_max`. An answer that reports an
+    /// error is returned as one.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &mut self,
         request: Message,
-        inbox: &Topic,
         wait_max: Duration,
     ) -> anyhow::Result<T> {
-        let answer = self.request(request, inbox, wait_max).await?;
+        let answer = self.request(request, wait_max).await?;
         if let Ok(ErrorAnswer { error }) = serde_json::from_slice(&answer.payload) {
             bail!(error);
         }
@@ -374,13 +382,13 @@ impl Client {
     pub(crate) async fn request(
         &mut self,
         mut request: Message,
-        inbox: &Topic,
         wait_max: Duration,
     ) -> anyhow::Result<Message> {
+        let inbox = self.inbox().await?;
         request.reply_to = Some(inbox.clone());
         self.publish(&request).await?;
         self.flush().await?;
-        self.answer(inbox, wait_max).await
+        self.answer(&inbox, wait_max).await
     }
 
     /// Waits for the next message on this topic. Allows

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use serde::de::DeserializeOwned;
-use tidings::{Message, Topic};
+use tidings::Message;
 use tidings_servers::address::Address;
 use tidings_servers::api::JobErrorAnswer;
 
@@ -15,12 +15,9 @@ pub(crate) struct Requests {
     failover: Failover,
     server: Address,
     pub(crate) client: Client,
-    inbox: Topic,
-    require: Requirement,
+    /// What the node must support, in words.
+    feature: &'static str,
 }
-
-/// Fails if a node lacks a feature that the requests need.
-type Requirement = fn(&Client) -> anyhow::Result<()>;
 
 /// The node's answer that it cannot do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -39,17 +36,16 @@ impl Requests {
     pub(crate) async fn connect(
         args: ClientArgs,
         retry: RetryArgs,
-        require: Requirement,
+        feature: &'static str,
     ) -> anyhow::Result<Self> {
         let mut failover = Failover::new(args, retry);
-        let prepare = async |client: &mut Client| open_inbox(client, require).await;
-        let (server, client, inbox) = failover.connect_once(prepare).await?;
+        let prepare = async |client: &mut Client| open_inbox(client, feature).await;
+        let (server, client, ()) = failover.connect_once(prepare).await?;
         Ok(Self {
             failover,
             server,
             client,
-            inbox,
-            require,
+            feature,
         })
     }
 
@@ -62,7 +58,7 @@ impl Requests {
 
     /// Sends a request. Read all its answers before sending the next.
     pub(crate) async fn send(&mut self, mut request: Message) -> anyhow::Result<()> {
-        request.reply_to = Some(self.inbox.clone());
+        request.reply_to = Some(self.client.inbox().await?);
         self.client.publish(&request).await?;
         self.client.send().await
     }
@@ -94,15 +90,14 @@ impl Requests {
     /// Connects to any node after a temporary error, and returns any other error.
     pub(crate) async fn reconnect(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         self.failover.lose(&self.server, &self.client, error)?;
-        let prepare = async |client: &mut Client| open_inbox(client, self.require).await;
-        (self.server, self.client, self.inbox) = self.failover.connect(prepare).await?;
+        let prepare = async |client: &mut Client| open_inbox(client, self.feature).await;
+        (self.server, self.client, ()) = self.failover.connect(prepare).await?;
         Ok(())
     }
 }
 
-async fn open_inbox(client: &mut Client, require: Requirement) -> anyhow::Result<Topic> {
-    require(client)?;
-    let inbox = client.open_inbox().await?;
-    client.flush().await?;
-    Ok(inbox)
+async fn open_inbox(client: &mut Client, feature: &str) -> anyhow::Result<()> {
+    client.require(feature)?;
+    client.inbox().await?;
+    client.flush().await
 }

@@ -14,7 +14,7 @@ use crate::cli::output;
 
 /// Connects to the first node that works, and fails if none does.
 pub(super) async fn connect(args: ClientArgs, retry: RetryArgs) -> anyhow::Result<Requests> {
-    Requests::connect(args, retry, |client| client.require("jobs")).await
+    Requests::connect(args, retry, "jobs").await
 }
 
 /// Returns a request on a subject such as `list` or `get.ID`.

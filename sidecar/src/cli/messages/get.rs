@@ -27,9 +27,8 @@ pub(crate) struct GetArgs {
 pub(crate) async fn get(args: GetArgs) -> anyhow::Result<()> {
     let mut client = args.client.connect().await?;
     client.require("`tidings get`")?;
-    let inbox = client.open_inbox().await?;
     let request = Message::new(format!("$TIDINGS.get.{}", args.topic).parse()?, "");
-    let mut answer = client.request(request, &inbox, Duration::ZERO).await?;
+    let mut answer = client.request(request, Duration::ZERO).await?;
     // A kept message may have the payload and the header of a refusal, but a refusal has no age.
     if answer.age().is_none() {
         let ErrorAnswer { error } =

@@ -82,26 +82,20 @@ struct Page {
     more: bool,
 }
 
-/// A connection for requests about the history.
-struct Requests {
-    client: Client,
-    inbox: Topic,
-}
-
 pub(crate) async fn history(args: HistoryArgs) -> anyhow::Result<()> {
     if let Some(change) = args.change {
         return apply(change).await;
     }
-    let mut requests = Requests::connect(args.client).await?;
+    let mut client = args.client.connect().await?;
     let Some(topic) = args.topic else {
-        return print_rules(&requests.ask("rules", json!({})).await?, args.json);
+        return print_rules(&ask(&mut client, "rules", json!({})).await?, args.json);
     };
     let mut since = args.since.map(|cursor| cursor.to_string());
     // Print at most `--last` messages, even if new ones arrive between two pages.
     let mut left = args.last.unwrap_or(usize::MAX);
     loop {
         let request = json!({ "topic": topic, "since": since, "last": args.last });
-        let page: Page = requests.ask("read", request).await?;
+        let page: Page = ask(&mut client, "read", request).await?;
         if page.gap {
             output::write_stderr(GAP);
         }
@@ -117,11 +111,8 @@ pub(crate) async fn history(args: HistoryArgs) -> anyhow::Result<()> {
 }
 
 /// Whether the node is known to record this topic.
-pub(super) async fn is_recorded(client: Client, topic: &Topic) -> bool {
-    let rules = async {
-        let mut requests = Requests::over(client).await?;
-        requests.ask::<HistoryRulesAnswer>("rules", json!({})).await
-    };
+pub(super) async fn is_recorded(mut client: Client, topic: &Topic) -> bool {
+    let rules = ask::<HistoryRulesAnswer>(&mut client, "rules", json!({}));
     let answer = timeout(HINT_WAIT_MAX, rules).await;
     let rules = answer.ok().and_then(Result::ok).map(|answer| answer.rules);
     rules.iter().flatten().any(|rule| rule.topic.matches(topic))
@@ -136,7 +127,7 @@ async fn apply(change: Change) -> anyhow::Result<()> {
         Change::Drop(topics) => ("drop", topics, json!({})),
     };
     request["topic"] = json!(topic);
-    let answer: HistoryChangeAnswer = Requests::connect(client).await?.ask(name, request).await?;
+    let answer: HistoryChangeAnswer = ask(&mut client.connect().await?, name, request).await?;
     ensure!(
         answer.had_rule || name != "drop",
         "there is no rule for exactly {topic}; `tidings history` lists the rules"
@@ -198,28 +189,15 @@ fn parse_count(text: &str) -> anyhow::Result<Count<1, 100_000_000>> {
     Ok(text.parse::<usize>()?.try_into()?)
 }
 
-impl Requests {
-    async fn connect(args: ClientArgs) -> anyhow::Result<Self> {
-        Self::over(args.connect().await?).await
-    }
-
-    async fn over(mut client: Client) -> anyhow::Result<Self> {
-        client.require("a history")?;
-        let inbox = client.open_inbox().await?;
-        Ok(Self { client, inbox })
-    }
-
-    async fn ask<T: DeserializeOwned>(
-        &mut self,
-        name: &str,
-        arguments: Value,
-    ) -> anyhow::Result<T> {
-        let request = Message::new(
-            format!("$TIDINGS.history.{name}").parse()?,
-            arguments.to_string(),
-        );
-        self.client.ask(request, &self.inbox, WAIT_MAX).await
-    }
+async fn ask<T: DeserializeOwned>(
+    client: &mut Client,
+    name: &str,
+    arguments: Value,
+) -> anyhow::Result<T> {
+    client.require("a history")?;
+    let subject = format!("$TIDINGS.history.{name}").parse()?;
+    let request = Message::new(subject, arguments.to_string());
+    client.ask(request, WAIT_MAX).await
 }
 
 /// A node that has just started may take this long to fetch the history.

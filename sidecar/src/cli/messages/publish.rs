@@ -163,11 +163,10 @@ async fn assured(
     timeout: Time<1, 600_000>,
     as_json: bool,
 ) -> anyhow::Result<()> {
-    let inbox = client.open_inbox().await?;
     message.headers = message
         .headers
         .with("Tidings-Assured", &timeout.to_string())?;
-    let answer: AssuredAnswer = client.ask(message, &inbox, timeout.get()).await?;
+    let answer: AssuredAnswer = client.ask(message, timeout.get()).await?;
     output::write_stdout(match as_json {
         true => serde_json::to_string(&answer)? + "\n",
         false => render(&answer),

@@ -38,7 +38,7 @@ pub(crate) struct RequestArgs {
 pub(crate) async fn request(args: RequestArgs) -> anyhow::Result<()> {
     let mut message = args.message.read(&[args.audience.header()])?;
     let mut client = args.client.connect().await?;
-    message.reply_to = Some(client.open_inbox().await?);
+    message.reply_to = Some(client.inbox().await?);
     client.publish(&message).await?;
     client.flush().await?;
     let (topic, mut count) = (message.topic, 0);

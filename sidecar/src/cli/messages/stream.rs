@@ -222,7 +222,7 @@ async fn stop(StopArgs { name, client }: StopArgs) -> anyhow::Result<()> {
 }
 
 async fn connect(args: ClientArgs, retry: RetryArgs) -> anyhow::Result<Requests> {
-    Requests::connect(args, retry, |client| client.require("streams")).await
+    Requests::connect(args, retry, "streams").await
 }
 
 async fn ask<T: DeserializeOwned>(

@@ -1,7 +1,7 @@
 //! The requests in which a client sets its own metadata, and watches other members.
 
 use tidings::history::Start;
-use tidings::{Metadata, Pattern, QueueGroup, Topic};
+use tidings::{Metadata, Pattern, QueueGroup};
 
 use super::Client;
 
@@ -32,8 +32,9 @@ impl Client {
         self.subscribe_to_subject(&subject, queue).await
     }
 
-    /// Asks the node to send the members of the matching topics to `inbox`, and then their changes.
-    pub(crate) async fn watch(&mut self, pattern: &Pattern, inbox: &Topic) -> anyhow::Result<()> {
+    /// Asks the node to send the members of the matching topics to the inbox, and then their changes.
+    pub(crate) async fn watch(&mut self, pattern: &Pattern) -> anyhow::Result<()> {
+        let inbox = self.inbox().await?;
         self.write(format!("PUB $TIDINGS.watch.{pattern} {inbox} 0\r\n\r\n"))
             .await
     }

@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use serde_json::Value;
-use tidings::{Message, Metadata, Pattern, Topic};
+use tidings::{Message, Metadata, Pattern};
 use tidings_servers::api::{ErrorAnswer, WatchAnswer};
 use tidings_servers::mcp_json::parse_answer;
 use tidings_servers::sharing::caller::Link;
@@ -223,17 +223,16 @@ impl Connection {
         );
         client.ask_for_senders().await?;
         let own = self.own_topic()?;
-        let inbox = client.open_inbox().await?;
-        let before = members(client, &own, &inbox).await?;
+        let before = members(client, &own).await?;
         client
             .subscribe_with(&own, None, &self.metadata()?, None)
             .await?;
-        let after = members(client, &own, &inbox).await?;
+        let after = members(client, &own).await?;
         let [member] = after.difference(&before).collect::<Vec<_>>()[..] else {
             return Err(temporary(anyhow!("another client has subscribed to {own}")));
         };
         let others = topic(&self.name, self.other_side, "*").parse()?;
-        client.watch(&others, &inbox).await?;
+        client.watch(&others).await?;
         client.flush().await?;
         Ok(member.clone())
     }
@@ -303,13 +302,9 @@ fn decode(message: &Message) -> anyhow::Result<Option<Incoming>> {
     Ok(frame.map(|(remote, frame)| Incoming::Frame(remote, frame)))
 }
 
-async fn members(
-    client: &mut Client,
-    topic: &Pattern,
-    inbox: &Topic,
-) -> anyhow::Result<HashSet<String>> {
+async fn members(client: &mut Client, topic: &Pattern) -> anyhow::Result<HashSet<String>> {
     let request = Message::new(format!("$TIDINGS.members.{topic}").parse()?, "");
-    let answer = client.ask(request, inbox, Duration::ZERO).await;
+    let answer = client.ask(request, Duration::ZERO).await;
     let answer: Value = answer.map_err(|error| {
         // These answers have no code that would tell them from a missing permission.
         let text = error.to_string();
