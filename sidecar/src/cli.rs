@@ -197,7 +197,7 @@ impl Command {
             Self::Token(args) => setup::token(&args).map(done),
             Self::Leave(args) => setup::leave(&args).map(done),
             Self::Backup(args) => backup::backup(&args).map(done),
-            Self::Restore(args) => backup::restore::restore(&args).map(done),
+            Self::Restore(args) => block_on(client(), backup::restore::restore(&args)).map(done),
             Self::Run(args) => block_on(node(), run::run(&args)),
             Self::Start(args) => block_on(client(), local::start::start(&args)).map(done),
             Self::Status(args) => block_on(client(), local::status::status(&args)),

@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 
 use crate::tls::status::CertificateStatus;
 
-pub use client::{RequestError, answers_over_udp, has_replaced, request};
+pub use client::{RequestError, any_answers_over_udp, has_replaced, request};
 pub use issuer::{Issuer, IssuerError};
 pub use messages::{Refusal, Request, Welcome};
 pub use node_key::{NodeKey, NodeKeyError};

@@ -3,7 +3,6 @@
 //! A running node writes its own [archive], because only it can read its store consistently. The command
 //! compresses that archive, so that the node's processors stay free. Nothing here overwrites a node's files.
 
-mod probe;
 pub(crate) mod restore;
 
 use std::fs::{self, File, Permissions};

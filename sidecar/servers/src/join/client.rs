@@ -1,8 +1,11 @@
+use std::future::ready;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tidings::config::{Net, Proxy, SystemNet, TcpOrigin};
 use tidings::gateway::TcpPath;
 use tidings::identity::Authorities;
@@ -99,28 +102,39 @@ pub async fn has_replaced(
     Ok(known.certificates().any(|der| shown.contains(&der.into())))
 }
 
-/// Returns whether the node at this address answers over UDP, within two seconds.
+/// Returns whether a node at any of these addresses answers over UDP in time.
 ///
 /// It needs no certificate: a QUIC server answers a first packet of an unknown version with a list of its
 /// own versions (RFC 9000, section 6).
-pub async fn answers_over_udp(addr: SocketAddr) -> bool {
-    let mut packet = [0; 1_200];
-    // A long header, a reserved version, and connection ids of 8 and 0 bytes.
-    packet[..6].copy_from_slice(&[0xc0, 0x0a, 0x0a, 0x0a, 0x0a, 8]);
-    let any: IpAddr = match addr {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+pub async fn any_answers_over_udp(addrs: &[SocketAddr], wait_max: Duration) -> bool {
+    let probes = FuturesUnordered::from_iter(addrs.iter().copied().map(probe));
+    let any = probes.any(|probed| ready(probed.is_ok()));
+    timeout(wait_max, any).await.unwrap_or(false)
+}
+
+/// Repeats such a packet until it is answered, or the port turns out to be closed.
+async fn probe(addr: SocketAddr) -> io::Result<()> {
+    let socket = match addr {
+        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
+        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
     };
-    let Ok(socket) = UdpSocket::bind((any, 0)).await else {
-        return false;
-    };
-    for _ in 0..UDP_ATTEMPTS {
-        let _ = socket.send_to(&packet, addr).await;
-        if let Ok(Ok(_)) = timeout(RETRY_DELAY, socket.recv_from(&mut [0; 100])).await {
-            return true;
+    socket.connect(addr).await?;
+    // A long header, a reserved version, and two connection ids.
+    let id: [u8; 8] = rand::random();
+    let mut packet = [&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8], &id[..], &[8], &id].concat();
+    packet.resize(PACKET_BYTES, 0);
+    let mut answer = [0; PACKET_BYTES];
+    loop {
+        socket.send(&packet).await?;
+        match timeout(RETRY_DELAY, socket.recv(&mut answer)).await {
+            Ok(Ok(5..)) if answer[1..5] == [0; 4] => return Ok(()),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                return Err(error);
+            }
+            Ok(_) => sleep(RETRY_DELAY).await,
+            Err(_) => {}
         }
     }
-    false
 }
 
 type Connected = Result<(TcpPath, TlsStream<TcpStream>), RequestError>;
@@ -205,6 +219,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(10);
 const HEAD_START: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRIES: usize = 7;
-const UDP_ATTEMPTS: usize = 10;
+/// A QUIC server ignores a smaller first packet.
+const PACKET_BYTES: usize = 1_200;
 /// Long enough to wait behind other connections.
 const ANSWER_MAX: Duration = Duration::from_secs(60);

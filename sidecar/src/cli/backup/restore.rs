@@ -13,10 +13,9 @@ use tidings::backup::{HISTORY_IS_INCOMPLETE, merge_stores, prepare_restored};
 use tidings::config::{Net, SystemNet};
 use tidings::gateway::{format_timestamp, sync_directory};
 use tidings::jobs::count_unfinished;
-use tidings_servers::join::Issuer;
+use tidings_servers::join::{Issuer, any_answers_over_udp};
 use tidings_servers::tls::files;
 
-use super::probe;
 use crate::cli::admin::open_input;
 use crate::cli::archive::{self, DATA, Manifest, NAMED, PEER_STORES, SETTINGS, TLS, named_files};
 use crate::cli::node_files::{JOBS, LOCK, STAGING, known_peers};
@@ -53,7 +52,9 @@ pub(crate) struct RestoreArgs {
 /// The directory in which a backup is unpacked. It is removed with this value.
 struct Staging(PathBuf);
 
-pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
+const PEER_WAIT_MAX: Duration = Duration::from_secs(3);
+
+pub(crate) async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let backup = open_input(&args.file)?;
     let (place, data) = match &args.data_dir {
         Some(dir) => (None, path::absolute(dir).context("--data-dir")?),
@@ -75,7 +76,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let manifest = archive::unpack(backup, &staging.0).context("nothing is restored")?;
     let staged_data = staging.0.join(DATA);
     let peers = known_peers(&staged_data);
-    let has_survivors = !args.with_jobs && probe::any_answers(&peers);
+    // There may be no certificates with which to ask the peers.
+    let has_survivors = !args.with_jobs && any_answers_over_udp(&peers, PEER_WAIT_MAX).await;
     if args.no_jobs || has_survivors {
         files::remove(&staged_data.join(JOBS))?;
     } else {

@@ -1,5 +1,6 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -174,16 +175,8 @@ async fn enrol(
     let mut addrs = [&[path.addr], &welcome.seeds[..]].concat();
     addrs.retain(|addr| !addr.ip().is_unspecified());
     // A load balancer may pass only TCP although the nodes themselves answer.
-    let answers = async |index: usize| match addrs.get(index) {
-        Some(addr) => join::answers_over_udp(*addr).await,
-        None => false,
-    };
-    let has_udp = tokio::select! {
-        true = answers(0) => true,
-        true = answers(1) => true,
-        else => false,
-    };
-    if !has_udp {
+    addrs.truncate(2);
+    if !join::any_answers_over_udp(&addrs, Duration::from_secs(2)).await {
         output::write_stderr(format_args!(
             "{issuer} does not answer over UDP, so the node falls back to TCP, which is slower."
         ));
