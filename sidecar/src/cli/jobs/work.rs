@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use clap::{Args, value_parser};
-use tidings::jobs::{RetryDelay, StopTimeout};
+use tidings::jobs::StopTimeout;
 use tidings::{Message, Pattern, Topic};
 use tidings_servers::address::Address;
 use tokio::time::timeout;
@@ -52,17 +52,8 @@ pub(crate) struct WorkArgs {
     /// TIDINGS_JOB_REDELIVERED is `true` if a worker may have begun the job before, and otherwise `false`
     #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
     run: Option<String>,
-    /// Also write the program's output to the job's stream as it comes, for `tidings job submit --follow`
-    #[arg(long, requires = "run")]
-    stream: bool,
-    /// Show the program's standard error to everybody who sees the job, including users with signed
-    /// tokens: each line is a report of progress, and the last lines are part of the error
-    #[arg(long, requires = "run")]
-    share_stderr: bool,
-    /// If the program exits with 75, for example at a rate limit, retry its job after this time and
-    /// count no failure. The last line of its output may name another time, such as `90` or `5m`
-    #[arg(long, value_name = "TIME", requires = "run")]
-    retry_after: Option<RetryDelay>,
+    #[command(flatten)]
+    options: RunOptions,
     /// How long a serial job that is stopped keeps its key. Its program is killed after nine tenths of
     /// this time [default: 20s]
     #[arg(long, value_name = "TIME", requires = "run")]
@@ -106,17 +97,11 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
         subject: Pattern::parse(&subject)?,
         sid: None,
         command: args.run.map(Into::into),
-        streams_output: args.stream,
+        streams_output: args.options.stream,
         stop_timeout: args.stop_timeout,
         as_json: args.json,
         attempts_left: args.count,
-        attempts: Attempts::new(
-            args.stream,
-            RunOptions {
-                retry_after: args.retry_after,
-                shares_stderr: args.share_stderr,
-            },
-        ),
+        attempts: Attempts::new(args.options),
     };
     signals::stop_gracefully(async |stop| {
         while let Some((server, mut client)) = worker.connect(&mut failover, &stop).await? {

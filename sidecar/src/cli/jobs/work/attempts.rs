@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::program::{Outcome, RunOptions, run, take_chunk, traceback_header};
-use crate::cli::messages::program;
 use crate::cli::output;
 
 /// The attempts, as many as the worker has slots. Dropping this kills their programs.
@@ -31,7 +30,6 @@ pub(super) struct Attempts {
     /// The reports for the present connection.
     unsent: VecDeque<Report>,
     pub(super) payload_bytes_max: usize,
-    streams_output: bool,
     options: RunOptions,
 }
 
@@ -85,7 +83,7 @@ struct StopNotice {
 }
 
 impl Attempts {
-    pub(super) fn new(streams_output: bool, options: RunOptions) -> Self {
+    pub(super) fn new(options: RunOptions) -> Self {
         #[expect(
             clippy::disallowed_methods,
             reason = "the slots bound the programs, and the limit on a program's output bounds its chunks"
@@ -102,7 +100,6 @@ impl Attempts {
             event_sender,
             unsent: VecDeque::new(),
             payload_bytes_max: 0,
-            streams_output,
             options,
         }
     }
@@ -174,24 +171,16 @@ impl Attempts {
         let Self {
             last_key: key,
             payload_bytes_max,
-            streams_output,
             options,
             ..
         } = *self;
         let progress = self.progress_sender.clone();
         let events = self.event_sender.clone();
         async move {
-            let header = |name| job.headers.get(name).unwrap_or_default();
-            let mut variables = program::sender_variables(&job);
-            variables.extend([
-                ("TIDINGS_JOB_ID", header("Tidings-Job")),
-                ("TIDINGS_JOB_ATTEMPT", header("Tidings-Attempt")),
-                ("TIDINGS_JOB_REDELIVERED", header("Tidings-Redelivered")),
-            ]);
             let report = |line| drop(progress.try_send((key, line)));
             let mut unsent = BytesMut::new();
             let mut write = |bytes: &[u8], is_last| {
-                unsent.extend_from_slice(if streams_output { bytes } else { &[] });
+                unsent.extend_from_slice(if options.stream { bytes } else { &[] });
                 while let Some(chunk) = take_chunk(&mut unsent, payload_bytes_max, is_last) {
                     let _ = events.send((key, Event::Chunk(chunk)));
                 }
@@ -201,10 +190,7 @@ impl Attempts {
                 stop.cancelled().await;
                 stop_time
             };
-            let outcome = run(
-                &command, &job, &variables, options, on_stdout, report, stopped,
-            )
-            .await;
+            let outcome = run(&command, &job, options, on_stdout, report, stopped).await;
             write(&[], true);
             let _ = events.send((key, Event::Ended((!stop.is_cancelled()).then_some(outcome))));
         }
@@ -460,11 +446,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn serial_job_counts_its_time_from_the_silence_of_its_node() {
-        let options = RunOptions {
-            retry_after: None,
-            shares_stderr: false,
-        };
-        let mut attempts = Attempts::new(false, options);
+        let mut attempts = Attempts::new(RunOptions::default());
         let plain = Headers::default()
             .with("Tidings-Resumable", "true")
             .unwrap();

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use clap::Args;
 use tidings::jobs::RetryDelay;
 use tidings::{Headers, Message};
 
@@ -20,12 +21,19 @@ pub(super) enum Outcome {
     RetryAfter(RetryDelay, Bytes),
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default, Args)]
 pub(super) struct RunOptions {
-    /// The delay for a program that asks for a retry without naming one. None if programs cannot ask.
-    pub(super) retry_after: Option<RetryDelay>,
-    /// Whether standard error may appear in a job's progress and error, which users with tokens see.
-    pub(super) shares_stderr: bool,
+    /// Also write the program's output to the job's stream as it comes, for `tidings job submit --follow`
+    #[arg(long, requires = "run")]
+    pub(super) stream: bool,
+    /// Show the program's standard error to everybody who sees the job, including users with signed
+    /// tokens: each line is a report of progress, and the last lines are part of the error
+    #[arg(long, requires = "run")]
+    share_stderr: bool,
+    /// If the program exits with 75, for example at a rate limit, retry its job after this time and
+    /// count no failure. The last line of its output may name another time, such as `90` or `5m`
+    #[arg(long, value_name = "TIME", requires = "run")]
+    retry_after: Option<RetryDelay>,
 }
 
 /// Takes up to `bytes_max` of a program's output. Readers decode each chunk separately, so an
@@ -48,16 +56,22 @@ pub(super) fn take_chunk(
 pub(super) async fn run(
     command: &str,
     job: &Message,
-    variables: &[(&str, &str)],
     options: RunOptions,
     on_stdout: impl FnMut(&[u8]),
     report: impl Fn(Bytes),
     stop: impl Future<Output = Duration>,
 ) -> Outcome {
+    let header = |name| job.headers.get(name).unwrap_or_default();
+    let mut variables = program::sender_variables(job);
+    variables.extend([
+        ("TIDINGS_JOB_ID", header("Tidings-Job")),
+        ("TIDINGS_JOB_ATTEMPT", header("Tidings-Attempt")),
+        ("TIDINGS_JOB_REDELIVERED", header("Tidings-Redelivered")),
+    ]);
     // Progress bars end their lines with a carriage return.
     let is_line_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
     let progress = |line: Option<&[u8]>| {
-        Bytes::copy_from_slice(line.filter(|_| options.shares_stderr).unwrap_or_default())
+        Bytes::copy_from_slice(line.filter(|_| options.share_stderr).unwrap_or_default())
     };
     let mut tail = Vec::new();
     let on_stderr = |bytes: &[u8]| {
@@ -71,7 +85,7 @@ pub(super) async fn run(
             report(progress(line));
         }
     };
-    let result = program::run_observed(command, job, variables, on_stdout, on_stderr, stop).await;
+    let result = program::run_observed(command, job, &variables, on_stdout, on_stderr, stop).await;
     if let (Ok(exit), Some(default)) = (&result, options.retry_after)
         && exit.status.code() == Some(TEMPORARY_FAILURE)
     {
@@ -82,7 +96,7 @@ pub(super) async fn run(
     let last_lines = String::from_utf8_lossy(&tail).trim().to_owned();
     match result.and_then(Exit::into_result) {
         Ok(output) => Outcome::Done(output),
-        Err(problem) if options.shares_stderr && !last_lines.is_empty() => Outcome::Failed {
+        Err(problem) if options.share_stderr && !last_lines.is_empty() => Outcome::Failed {
             error: format!("{problem}: {last_lines}"),
             traceback: String::new(),
         },
