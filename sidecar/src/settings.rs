@@ -18,7 +18,6 @@ mod open_telemetry;
 pub(crate) mod pasted;
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -29,6 +28,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 use tidings::Identity;
 use tidings::config::ConfigError;
+use tidings_servers::log::with_cause;
 use tidings_servers::{Config, gateway};
 
 use convert::convert;
@@ -205,10 +205,6 @@ fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
 /// and `tidings config check` share this function, so they accept the same settings.
 fn evaluate(merged: &Json) -> Result<(Config, Option<Identity>), String> {
     let config = deserialize(merged)?;
-    let with_cause = |error: &dyn Error| match error.source() {
-        Some(cause) => format!("{error}: {cause}"),
-        None => error.to_string(),
-    };
     let identity = config.tls_dir.as_deref().map(Identity::load_despite_damage);
     let identity = identity
         .transpose()

@@ -35,7 +35,7 @@ impl LostLines {
 }
 
 /// Formats an error and its cause in one line.
-pub(crate) fn with_cause(error: &dyn Error) -> String {
+pub fn with_cause(error: &dyn Error) -> String {
     match error.source() {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),

@@ -202,7 +202,7 @@ fn is_number(token: &[u8]) -> bool {
 
 const ANSWER_DEPTH_MAX: i32 = 128 + 16;
 const PARSE_ERROR: i32 = -32700;
-const INVALID_REQUEST: i32 = -32600;
+pub(crate) const INVALID_REQUEST: i32 = -32600;
 const NOT_A_REQUEST: &str = "a request must be a JSON object with `jsonrpc` set to \"2.0\", a string or \
     a 64-bit integer as `id`, a string as `method`, and the `params` of that method";
 /// Below 2^53, a float holds every integer exactly.

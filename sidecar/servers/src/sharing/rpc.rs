@@ -263,7 +263,6 @@ const VALUE_BYTES_MAX: usize = 16 << 10;
 pub const REQUESTS_MAX: usize = 1024;
 pub const TOO_MANY: &str = "the session has too many open requests or subscriptions";
 
-pub const PARSE_ERROR: i32 = -32700;
 pub const METHOD_NOT_FOUND: i32 = -32601;
 pub const INVALID_PARAMS: i32 = -32602;
 pub const INTERNAL_ERROR: i32 = -32603;

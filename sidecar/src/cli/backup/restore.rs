@@ -21,7 +21,7 @@ use crate::cli::archive::{self, DATA, Manifest, NAMED, PEER_STORES, SETTINGS, TL
 use crate::cli::node_files::{JOBS, LOCK, STAGING, known_peers};
 use crate::cli::output;
 use crate::cli::run::run_lock;
-use crate::cli::setup::place::{Place, create_dir, shell_word};
+use crate::cli::setup::place::{Place, create_dir, create_private_dir, shell_word};
 use crate::cli::setup::{moving, settings_file};
 
 /// Recreate a node on this machine from a file of `tidings backup`
@@ -297,8 +297,7 @@ impl Owner {
 
     fn create_dir(self, dir: &Path) -> anyhow::Result<()> {
         let missing: Vec<_> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        created.with_context(|| format!("cannot create {}", dir.display()))?;
+        create_private_dir(dir)?;
         for dir in missing {
             self.give(dir);
         }

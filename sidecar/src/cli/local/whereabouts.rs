@@ -7,7 +7,7 @@ use tidings::jobs::count_unfinished;
 use super::node::{LocalNode, config_in};
 use crate::cli::output;
 use crate::cli::run::background::Background;
-use crate::cli::setup::place::{Place, shell_word};
+use crate::cli::setup::place::{Place, is_same_path, shell_word};
 use crate::cli::state_dir::StateDir;
 
 /// Something that users may not expect of a node's directory.
@@ -32,7 +32,7 @@ pub(crate) fn notes(node: &LocalNode, is_running: bool) -> Vec<Note> {
         true => Background::in_dir(dir)
             .running()
             .is_some_and(|(_, listeners)| listeners.serve(node.client)),
-        false => is_same(dir, &node.place.dir),
+        false => is_same_path(dir, &node.place.dir),
     });
     let (Some(used), Some((_, named))) = (used, candidates.first()) else {
         return Vec::new();
@@ -51,7 +51,7 @@ pub(crate) fn notes(node: &LocalNode, is_running: bool) -> Vec<Note> {
     for (state, dir) in candidates.iter().filter(|(_, dir)| dir != used) {
         let jobs = match count_unfinished(&data_dir(dir)) {
             None | Some(0) => continue,
-            _ if is_same(&data_dir(dir), &data_dir(used)) => continue,
+            _ if is_same_path(&data_dir(dir), &data_dir(used)) => continue,
             Some(1) => "1 unfinished job".to_owned(),
             Some(count) => format!("{count} unfinished jobs"),
         };
@@ -79,7 +79,10 @@ fn candidates(node: &LocalNode) -> Option<Vec<(StateDir, PathBuf)>> {
         .flatten()
     {
         let dir: PathBuf = state.path.iter().chain(subdirectory).collect();
-        if !candidates.iter().any(|(_, known)| is_same(known, &dir)) {
+        if !candidates
+            .iter()
+            .any(|(_, known)| is_same_path(known, &dir))
+        {
             candidates.push((state, dir));
         }
     }
@@ -90,9 +93,4 @@ fn data_dir(dir: &Path) -> PathBuf {
     let config = Place::find(Some(dir)).and_then(|place| config_in(&place));
     let configured = config.ok().and_then(|config| config.node.data_dir);
     dir.join(configured.unwrap_or_else(|| "data".into()))
-}
-
-fn is_same(one: &Path, other: &Path) -> bool {
-    let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.into());
-    resolve(one) == resolve(other)
 }

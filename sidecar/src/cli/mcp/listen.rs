@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidings_servers::sharing::revision::ACKNOWLEDGED;
 use tokio::time::timeout;
 
 use super::agent::Agent;
@@ -42,6 +43,5 @@ fn updates(acknowledged: &Value) -> impl Iterator<Item = Value> {
     })
 }
 
-const ACKNOWLEDGED: &str = "notifications/subscriptions/acknowledged";
 /// If the agent is still attached this long after a subscription has ended, the node has ended it on purpose.
 const DETACH_MAX: Duration = Duration::from_secs(5);

@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidings::Pattern;
 use tidings_servers::api::{AttachRequest, McpAgentName};
+use tidings_servers::sharing::rpc::{INTERNAL_ERROR, METHOD_NOT_FOUND};
 use tidings_servers::{convert_arguments, mcp_json};
 use tokio::io::Stdin;
 use tokio::time::timeout;
@@ -293,8 +294,6 @@ fn send(message: &impl Display) -> anyhow::Result<()> {
     output::write_stdout(format!("{message}\n"))
 }
 
-const METHOD_NOT_FOUND: i32 = -32601;
-const INTERNAL_ERROR: i32 = -32603;
 const CALLS_MAX: usize = 64;
 /// More than any node accepts in a request.
 const LINE_BYTES_MAX: usize = 256 << 20;

@@ -1,7 +1,6 @@
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io::ErrorKind;
 use std::net::UdpSocket;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -14,7 +13,7 @@ use tidings_servers::tls::files::{self, CA_KEY, NODE};
 
 use super::control;
 use super::moving;
-use super::place::{FORMER_PREFIX, Place, is_same_path};
+use super::place::{FORMER_PREFIX, Place, create_private_dir, is_same_path};
 use crate::cli::node_files::{INCARNATION, JOBS, PEERS};
 use crate::cli::output;
 use crate::cli::run::background::Background;
@@ -141,11 +140,7 @@ fn remaining_jobs(data: &Path) -> Option<String> {
 /// with a part of its data. The settings go last, because they name the data directory.
 fn set_aside(place: &Place) -> anyhow::Result<PathBuf> {
     let leaving = place.leaving();
-    let created = DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&leaving);
-    created.with_context(|| format!("cannot create {}", leaving.display()))?;
+    create_private_dir(&leaving)?;
     // Once the settings have gone, any data belongs to a node that `tidings start` has started since.
     if place.settings.exists() || !leaving.join(SETTINGS).exists() {
         moving::move_selected(&place.tls, &leaving.join("tls"), |name| name == NODE)?;

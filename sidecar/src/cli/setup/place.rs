@@ -74,11 +74,7 @@ impl Place {
 
     /// Creates the directory, for this user alone.
     pub(crate) fn create(&self) -> anyhow::Result<()> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.dir)
-            .with_context(|| format!("cannot create {}", self.dir.display()))
+        create_private_dir(&self.dir)
     }
 
     /// Returns the directory into which an unfinished `tidings leave` moves the files.
@@ -217,7 +213,7 @@ pub(crate) fn default_ca_dir() -> PathBuf {
     }
 }
 
-pub(super) fn is_same_path(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same_path(one: &Path, other: &Path) -> bool {
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.into());
     real(one) == real(other)
 }
@@ -238,6 +234,12 @@ pub(crate) fn create_dir(dir: &Path, mode: u32) -> std::io::Result<()> {
     }
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, Permissions::from_mode(mode))
+}
+
+/// Creates a directory and its missing parents, for this user alone.
+pub(crate) fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.with_context(|| format!("cannot create {}", dir.display()))
 }
 
 fn is_package_installed() -> bool {

@@ -141,55 +141,42 @@ fn watch(dir: &Path, request: RotationRequest) -> anyhow::Result<Rotation> {
 }
 
 fn describe(rotation: &Rotation) -> String {
-    let mut lines = vec![
-        match rotation.stage {
-            Stage::Never => "The authority has not been rotated.",
-            Stage::Moving => "The rotation is under way, and the old authority is still trusted.",
-            Stage::Retiring => "The nodes are retiring the old authority.",
-            Stage::Finished => "The last rotation is finished, and the old authority is retired.",
-        }
-        .to_owned(),
-    ];
+    let mut text = String::new();
+    let mut say = |line: &str| text += &format!("{}\n", output::printable(line));
+    say(match rotation.stage {
+        Stage::Never => "The authority has not been rotated.",
+        Stage::Moving => "The rotation is under way, and the old authority is still trusted.",
+        Stage::Retiring => "The nodes are retiring the old authority.",
+        Stage::Finished => "The last rotation is finished, and the old authority is retired.",
+    });
     if !rotation.moved.is_empty() {
-        lines.push(format!(
+        say(&format!(
             "These nodes have moved with the first one: {}.",
             list(&rotation.moved)
         ));
     }
     if !rotation.left_behind.is_empty() {
-        lines.push(format!(
+        say(&format!(
             "These were left behind: {}. Each needs `tidings join` with `tidings token --node NAME`, or the final ca.pem if you gave it \
              new files by hand.",
             list(&rotation.left_behind)
         ));
     }
     if !rotation.waiting.is_empty() {
-        lines.push(
-            match rotation.stage {
-                Stage::Retiring | Stage::Finished => "These trust it until the first node reaches them, for which it needs ca-key.pem:",
-                _ => {
-                    "It finishes by itself after these nodes, or without them if you pass --finish:"
-                }
+        say(match rotation.stage {
+            Stage::Retiring | Stage::Finished => {
+                "These trust it until the first node reaches them, for which it needs ca-key.pem:"
             }
-            .to_owned(),
-        );
+            _ => "It finishes by itself after these nodes, or without them if you pass --finish:",
+        });
     }
-    lines.extend(
-        rotation
-            .waiting
-            .iter()
-            .map(|(node, obstacle)| format!("  {node} {obstacle}")),
-    );
-    lines.extend(
-        rotation
-            .problem
-            .iter()
-            .map(|problem| format!("The last step has failed: {problem}.")),
-    );
-    lines
-        .iter()
-        .map(|line| output::printable(line).to_string() + "\n")
-        .collect()
+    for (node, obstacle) in &rotation.waiting {
+        say(&format!("  {node} {obstacle}"));
+    }
+    if let Some(problem) = &rotation.problem {
+        say(&format!("The last step has failed: {problem}."));
+    }
+    text
 }
 
 fn list(nodes: &BTreeSet<NodeId>) -> String {

@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::mcp::Mcp;
-use crate::mcp_json::Envelope;
+use crate::mcp_json::{Envelope, INVALID_REQUEST};
 
 /// Whether the request is a batch of the one revision that has them. Its clients need not name it.
 pub(super) fn is_batch(head: &Parts, body: &[u8]) -> bool {
@@ -79,4 +79,3 @@ async fn answer_one(
 
 const MESSAGES_MAX: usize = 64;
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-const INVALID_REQUEST: i32 = -32600;

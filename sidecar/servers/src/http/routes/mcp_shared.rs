@@ -32,6 +32,7 @@ use crate::http::sharing::{Input, Key, Reply};
 use crate::http::state::HttpState;
 use crate::interface::route::Route;
 use crate::mcp::body_bytes_max;
+use crate::mcp_json::INVALID_REQUEST;
 use crate::sharing::lines::{Line, Lines};
 use crate::sharing::revision::{self, LISTEN, STATELESS};
 use crate::sharing::rpc::{INTERNAL_ERROR, Rpc, URI};
@@ -378,5 +379,4 @@ fn only_post() -> Response {
 
 const SESSION_ID: &str = "mcp-session-id";
 const VERSION: &str = "MCP-Protocol-Version";
-const INVALID_REQUEST: i32 = -32600;
 const HEADER_MISMATCH: i32 = -32020;

@@ -39,7 +39,7 @@ pub(super) struct Options {
     pub(super) allow_unverified: bool,
     /// Pass the hosts' roots on to the server. With some servers, a caller can then choose any directory of this machine
     #[arg(long, conflicts_with = "shared")]
-    roots: bool,
+    pub(super) roots: bool,
     /// Hide the hosts' roots from the server, which is the default
     #[arg(long, overrides_with = "roots")]
     no_roots: bool,
@@ -60,12 +60,6 @@ impl Revision {
             true => Self::Stateless,
             false => Self::Handshake,
         }
-    }
-}
-
-impl Options {
-    pub(super) fn passes_roots(&self) -> bool {
-        self.roots
     }
 }
 

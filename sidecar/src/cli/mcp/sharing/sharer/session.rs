@@ -82,7 +82,7 @@ impl Session {
             peeked: None,
             verified: describe(caller),
             tools,
-            passes_roots: options.passes_roots(),
+            passes_roots: options.roots,
             is_initialized: false,
             listens: HashSet::new(),
         })
