@@ -4,8 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidings::Message;
 use tidings::gateway::format_timestamp;
-use tidings::{Message, Sender};
+
+use super::jobs::JobSender;
 
 /// A message.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -47,8 +49,7 @@ pub(crate) struct MessageResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) age_s: Option<f64>,
     /// The publisher. Trust this, and not what the payload or the headers say about their author.
-    #[schemars(with = "crate::api::JobSender")]
-    pub(crate) sender: SenderResult,
+    pub(crate) sender: JobSender,
 }
 
 /// The place of a part in its payload.
@@ -61,22 +62,6 @@ pub(crate) struct Part {
     pub(crate) total: usize,
     /// Whether this is the last part.
     pub(crate) last: bool,
-}
-
-/// The publisher of a message, as its node vouches for it.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct SenderResult {
-    /// The identity that the publisher has proved, or `unverified`.
-    pub(crate) identity: String,
-    /// The role of that identity.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) role: Option<String>,
-    /// The name that the publisher gave itself. It proves nothing.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) agent: Option<String>,
-    /// The publisher's node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) node: Option<String>,
 }
 
 impl MessageEvent {
@@ -135,7 +120,7 @@ impl MessageResult {
             reply_to: message.reply_to.as_ref().map(ToString::to_string),
             headers: Vec::new(),
             headers_omitted: None,
-            sender: SenderResult::new(message.sender()),
+            sender: message.sender().into(),
         }
     }
 }
@@ -167,18 +152,6 @@ pub(crate) fn encode(bytes: &[u8], encoding: Encoding) -> String {
     match encoding {
         Encoding::Text => String::from_utf8_lossy(bytes).into_owned(),
         Encoding::Base64 => STANDARD.encode(bytes),
-    }
-}
-
-impl SenderResult {
-    pub(crate) fn new(sender: Option<&Sender>) -> Self {
-        let identity = sender.and_then(|sender| sender.identity.as_deref());
-        Self {
-            identity: identity.unwrap_or(Sender::UNVERIFIED).into(),
-            role: sender.and_then(|sender| sender.role.clone()),
-            agent: sender.and_then(|sender| sender.agent.as_ref().map(ToString::to_string)),
-            node: sender.map(|sender| sender.node.to_string()),
-        }
     }
 }
 

@@ -32,8 +32,9 @@ use super::format::job_arguments::{
 };
 use super::format::job_results::{JobResult, ReportJobResult, SubmitJobResult, TakeJobResult};
 use super::format::results::{
-    GetResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult, UnsubscribeResult,
+    GetResult, ReceiveResult, RequestResult, SubscribeResult, UnsubscribeResult,
 };
+use crate::api::ReceiptAnswer;
 
 /// Tells models how to use the tools together.
 pub(super) const INSTRUCTIONS: &str = "Agents in a cluster send each other messages on topics, without a broker. \
@@ -56,7 +57,7 @@ pub fn convert_arguments(name: &str, is_attached: bool, given: &mut JsonObject) 
 /// The list of tools, which never changes.
 pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
     let messages = [
-        tool::<PublishArguments, PublishResult>(
+        tool::<PublishArguments, ReceiptAnswer>(
             "publish",
             "Publish a message",
             "Publishes a message on a topic. All present subscribers in the cluster get it.",

@@ -4,7 +4,7 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidings::Metadata;
-use tidings::agents::AgentPage;
+use tidings::agents::{AgentPage, AgentWorker};
 
 use super::result_size::{ITEMS_BYTES_MAX, bytes_of, count_fitting};
 use crate::api::AgentAnswer;
@@ -39,7 +39,7 @@ struct AgentResult {
     /// The number of all its subscriptions.
     topics_total: usize,
     /// The jobs that it takes.
-    workers: Vec<WorkerResult>,
+    workers: Vec<AgentWorker>,
     /// The number of all its workers.
     workers_total: usize,
 }
@@ -57,15 +57,6 @@ struct SubscriptionResult {
     /// Information that the agent gave about itself.
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     metadata: Metadata,
-}
-
-/// A worker for jobs.
-#[derive(Debug, Serialize, JsonSchema)]
-struct WorkerResult {
-    /// The topics whose jobs it takes.
-    pattern: String,
-    /// How many jobs it takes at a time.
-    slots: usize,
 }
 
 /// Ends the page where it would be too long for the result of a tool.
@@ -97,10 +88,6 @@ impl From<AgentAnswer> for AgentResult {
             queue: shown.queue.map(|queue| queue.to_string()),
             metadata: shown.metadata,
         });
-        let workers = agent.workers.into_iter().map(|worker| WorkerResult {
-            pattern: worker.pattern.to_string(),
-            slots: worker.slots,
-        });
         Self {
             id: agent.id.into(),
             node: agent.node.to_string(),
@@ -108,7 +95,7 @@ impl From<AgentAnswer> for AgentResult {
             identity: agent.identity,
             topics: topics.collect(),
             topics_total: agent.topics_total,
-            workers: workers.collect(),
+            workers: agent.workers,
             workers_total: agent.workers_total,
         }
     }

@@ -12,8 +12,8 @@ use tidings::{Message, Sender, Topic};
 use super::message_result::{PART_BYTES_MIN, count_fitting, fitting_headers};
 use super::result_size::{ITEMS_BYTES_MAX, bytes_of};
 use crate::api::message::{Encoding, Header};
-use crate::api::message::{SenderResult, encode, encoding_of};
-use crate::api::{JobRunsAnswer, JobScheduleAnswer};
+use crate::api::message::{encode, encoding_of};
+use crate::api::{JobRunsAnswer, JobScheduleAnswer, JobSender};
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct SubmitJobResult {
@@ -85,7 +85,7 @@ pub(crate) struct JobResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     redelivered: Option<bool>,
     /// The submitter. Trust this, and not what the payload or the headers say about their author.
-    sender: SenderResult,
+    sender: JobSender,
     /// When the job is due, in UTC, if it waits for that time.
     #[serde(skip_serializing_if = "Option::is_none")]
     due: Option<String>,
@@ -214,7 +214,7 @@ impl JobResult {
             topic: topic.to_string(),
             state: JobState::Running,
             attempt,
-            sender: SenderResult::new(sender),
+            sender: sender.into(),
             redelivered: None,
             parent: None,
             traceback: None,

@@ -5,25 +5,11 @@ use bytes::Bytes;
 use rmcp::model::ResourceContents;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::Receipt;
 
 use super::result_size::{ITEMS_BYTES_MAX, count_fitting};
 use crate::api::ListedMember;
 use crate::api::message::MessageResult;
 use crate::operations::cluster::{MemberPage, NodeList, TopicPage, cut_page};
-
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct PublishResult {
-    /// The number of subscriptions on this node that got the message.
-    pub(crate) local: usize,
-    /// The number of other nodes with subscribers to which it was sent.
-    pub(crate) nodes: usize,
-    /// Nodes that are down, and that get the message if they return soon.
-    #[serde(default)]
-    pub(crate) held: usize,
-    /// The number of subscriptions and nodes that lost the message, because a queue was full.
-    pub(crate) dropped: usize,
-}
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct SubscribeResult {
@@ -199,17 +185,6 @@ pub(crate) fn to_json(result: &impl Serialize) -> Bytes {
 pub(crate) fn json(result: &impl Serialize, uri: impl Into<String>) -> ResourceContents {
     let text = serde_json::to_string(result).expect("names, numbers and texts always serialise");
     ResourceContents::text(text, uri).with_mime_type(JSON)
-}
-
-impl From<Receipt> for PublishResult {
-    fn from(receipt: Receipt) -> Self {
-        Self {
-            local: receipt.local,
-            nodes: receipt.nodes,
-            held: receipt.held,
-            dropped: receipt.dropped,
-        }
-    }
 }
 
 impl ReceiveResult {

@@ -21,12 +21,12 @@ use super::owner::Owner;
 use super::reader::{Reader, Wanted};
 use super::taken_jobs::{Pickup, TakenJobs};
 use crate::api::message::Encoding;
-use crate::api::{AttachedWork, ClaimNotice};
+use crate::api::{AttachedWork, ClaimNotice, ReceiptAnswer};
 use crate::mcp::format::arguments::PublishArguments;
 use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::{Report, ReportJobArguments};
 use crate::mcp::format::parsing::{build_published, decode_payload};
-use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
+use crate::mcp::format::results::{ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
 
 /// An agent's subscriptions, the messages that wait for it, and the jobs and claims that it has taken.
@@ -162,7 +162,7 @@ impl AgentInbox {
         &self,
         given: PublishArguments,
         wait: Duration,
-    ) -> Result<PublishResult, ToolError> {
+    ) -> Result<ReceiptAnswer, ToolError> {
         if given.scope.is_some() {
             let problem = "cannot be combined with `inbox`, which has its own scope";
             return Err(ToolError::argument("scope", problem));
@@ -359,7 +359,7 @@ pub(crate) async fn wait_for_room(
     session: &Session,
     receipt: Receipt,
     wait: Duration,
-) -> PublishResult {
+) -> ReceiptAnswer {
     if receipt.must_wait() {
         let _ = timeout(wait, session.room()).await;
     }

@@ -12,10 +12,11 @@ use super::inbox_handle::InboxHandle;
 use super::owner::Owner;
 use super::reader::Wanted;
 use super::taken_jobs::Pickup;
+use crate::api::ReceiptAnswer;
 use crate::mcp::format::arguments::PublishArguments;
 use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::ReportJobArguments;
-use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
+use crate::mcp::format::results::{ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
 use crate::mcp_json::parse_answer;
 
@@ -81,7 +82,7 @@ impl RemoteInbox<'_> {
         &self,
         given: &PublishArguments,
         wait: Duration,
-    ) -> Result<PublishResult, ToolError> {
+    ) -> Result<ReceiptAnswer, ToolError> {
         let published = self
             .ask(0, InboxAction::Publish, to_json(given), wait)
             .await;

@@ -16,6 +16,7 @@ use tidings::{AgentName, Metadata, Pattern, QueueGroup, Scope, Session, Subscrib
 use tokio::time::{Instant, interval_at};
 
 use super::operation_tools::{self, ITEMS_MAX};
+use crate::api::ReceiptAnswer;
 use crate::api::message::Header;
 use crate::callers::caller::Caller;
 use crate::mcp::format::arguments::{
@@ -25,9 +26,7 @@ use crate::mcp::format::json_size::is_too_long;
 use crate::mcp::format::parsing::{
     build_published, check_range, parse_argument, parse_arguments, parse_optional,
 };
-use crate::mcp::format::results::{
-    PublishResult, ReceiveResult, SubscribeResult, UnsubscribeResult,
-};
+use crate::mcp::format::results::{ReceiveResult, SubscribeResult, UnsubscribeResult};
 use crate::mcp::format::tool_error::{InboxError, ToolError};
 use crate::mcp::inbox::agent_inbox;
 use crate::mcp::inbox::cursor::Cursor;
@@ -110,7 +109,7 @@ impl Call<'_> {
         }
     }
 
-    async fn publish(&self, mut given: PublishArguments) -> Result<PublishResult, ToolError> {
+    async fn publish(&self, mut given: PublishArguments) -> Result<ReceiptAnswer, ToolError> {
         self.continue_trace(&mut given.headers);
         let wait = self.shared.node.config().limits.publish_wait_max.get();
         if let Some(handle) = &given.inbox {
