@@ -174,7 +174,7 @@ fn compact(json: &[u8]) -> Option<String> {
 }
 
 /// Splits any bytes into strings, numbers, words and single bytes. No token is empty.
-fn tokens(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn tokens(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     let is_in_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
     from_fn(move || {
         let length = match rest.first()? {

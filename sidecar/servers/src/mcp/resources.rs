@@ -55,15 +55,15 @@ pub(super) enum ReadError {
     #[error("denied: {0}")]
     Denied(#[from] Denied),
     #[error(transparent)]
-    LastMessage(InboxError),
+    LastMessage(#[from] InboxError),
     #[error(transparent)]
-    Follow(FollowError),
+    Follow(#[from] FollowError),
     #[error("cannot read the resource: {0}")]
     Open(#[from] OpenError),
     #[error("cannot read the resource: {0}")]
     TooMany(#[from] TooManyLongRequests),
     #[error(transparent)]
-    Operation(OperationError),
+    Operation(#[from] OperationError),
 }
 
 impl ResourceUri {
@@ -179,33 +179,6 @@ fn unescape<T: FromStr>(text: &str) -> Option<T> {
     percent_decode_str(text).decode_utf8().ok()?.parse().ok()
 }
 
-impl From<InboxError> for ReadError {
-    fn from(error: InboxError) -> Self {
-        match error {
-            InboxError::Subscribe(SubscribeError::Denied(denied)) => Self::Denied(denied),
-            error => Self::LastMessage(error),
-        }
-    }
-}
-
-impl From<OperationError> for ReadError {
-    fn from(error: OperationError) -> Self {
-        match error {
-            OperationError::Denied(denied) => Self::Denied(denied),
-            error => Self::Operation(error),
-        }
-    }
-}
-
-impl From<FollowError> for ReadError {
-    fn from(error: FollowError) -> Self {
-        match error {
-            FollowError::Denied(denied) => Self::Denied(denied),
-            error => Self::Follow(error),
-        }
-    }
-}
-
 impl ReadError {
     /// Converts the error to an answer. It names the URI that was asked for, if there is one.
     pub(super) fn answer(self, uri: Option<&str>) -> ErrorData {
@@ -216,7 +189,13 @@ impl ReadError {
             | Self::Follow(FollowError::NoSuchStream { .. } | FollowError::NoSuchName { .. }) => {
                 ErrorData::resource_not_found(problem, data)
             }
-            Self::Denied(_) => ErrorData::new(ErrorCode::INVALID_REQUEST, problem, data),
+            Self::Denied(denied)
+            | Self::LastMessage(InboxError::Subscribe(SubscribeError::Denied(denied)))
+            | Self::Follow(FollowError::Denied(denied))
+            | Self::Operation(OperationError::Denied(denied)) => {
+                let problem = Self::Denied(denied).to_string();
+                ErrorData::new(ErrorCode::INVALID_REQUEST, problem, data)
+            }
             _ => ErrorData::internal_error(problem, data),
         }
     }

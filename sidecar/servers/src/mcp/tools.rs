@@ -19,7 +19,6 @@ use std::sync::LazyLock;
 
 use rmcp::model::{JsonObject, Tool};
 
-use self::operation_tools::OperationTool;
 use self::tool_schema::{acts, looks, tool};
 use super::format::arguments::{
     GetArguments, PublishArguments, ReceiveArguments, RequestArguments, SubscribeArguments,
@@ -147,10 +146,10 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
         ),
     ];
     let mut tools = messages.to_vec();
-    tools.extend(operation_tools::CLUSTER.iter().map(OperationTool::listed));
+    tools.extend(operation_tools::CLUSTER.iter().map(|it| it.tool.clone()));
     tools.extend(claims);
     tools.extend(jobs);
-    tools.extend(operation_tools::JOBS.iter().map(OperationTool::listed));
+    tools.extend(operation_tools::JOBS.iter().map(|it| it.tool.clone()));
     tools
 });
 

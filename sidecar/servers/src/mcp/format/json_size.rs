@@ -3,6 +3,8 @@
 
 use rmcp::model::NumberOrString;
 
+use crate::mcp_json::tokens;
+
 /// The request has more values than any sensible one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the request has more than {VALUES_MAX} values")]
@@ -18,17 +20,8 @@ pub(crate) fn parsed_bytes(json: &[u8]) -> Result<usize, TooManyValues> {
 /// Counts the values in valid JSON: one, and one more
 /// after each `[`, `{`, `:` and `,` outside of strings.
 fn count_values(json: &[u8]) -> usize {
-    let (mut values, mut is_text, mut is_escaped) = (1, false, false);
-    for byte in json {
-        match byte {
-            _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = is_text,
-            b'"' => is_text = !is_text,
-            b'[' | b'{' | b':' | b',' if !is_text => values += 1,
-            _ => {}
-        }
-    }
-    values
+    let precedes_value = |token: &&[u8]| matches!(token, [b'[' | b'{' | b':' | b',']);
+    1 + tokens(json).filter(precedes_value).count()
 }
 
 /// Whether a request's id or progress token is too long. The node repeats it in each notification.

@@ -58,7 +58,7 @@ impl RemoteInbox<'_> {
             cursor: wanted.cursor.map(|cursor| cursor.to_string()),
             whole: wanted.whole,
         };
-        let Some(json) = self.ask_until_answered(call, action, wait).await? else {
+        let Some(json) = self.send(call, action, Bytes::new(), wait).await? else {
             return Ok(ReceiveResult::default());
         };
         let result: ReceiveResult = self.parse(&json)?;
@@ -66,14 +66,13 @@ impl RemoteInbox<'_> {
             return Ok(result);
         }
         // Until the inbox's node knows that the messages have arrived, another call may get them.
-        let confirmed = self.ask_until_answered(call, InboxAction::Confirm, Duration::ZERO);
+        let confirmed = self.send(call, InboxAction::Confirm, Bytes::new(), Duration::ZERO);
         Ok(confirmed.await?.map(|_| result).unwrap_or_default())
     }
 
     /// Makes the next call repeat the result that has this cursor.
     pub(crate) async fn repeat(&self, cursor: String) -> Result<(), ToolError> {
-        let asked = self.ask_until_answered(0, InboxAction::Repeat(cursor), Duration::ZERO);
-        asked.await.map(drop)
+        self.at_once(InboxAction::Repeat(cursor)).await.map(drop)
     }
 
     /// Publishes a message as the agent of the inbox. A call that may have arrived is not repeated,
@@ -102,20 +101,17 @@ impl RemoteInbox<'_> {
         wait: Duration,
     ) -> Result<(), ToolError> {
         let action = InboxAction::AwaitJob(pattern.clone());
-        self.ask_until_answered(0, action, wait).await.map(drop)
+        self.send(0, action, Bytes::new(), wait).await.map(drop)
     }
 
     /// Returns the unanswered job that matches the pattern, if the inbox has one.
     pub(crate) async fn pick_up_job(&self, pattern: &Pattern) -> Result<Pickup, ToolError> {
-        let action = InboxAction::ClaimJob(pattern.clone());
-        let pickup = self.ask_until_answered(0, action, Duration::ZERO).await?;
-        self.parse(&pickup.unwrap_or_default())
+        self.parse(&self.at_once(InboxAction::ClaimJob(pattern.clone())).await?)
     }
 
     /// Passes on a report about a job.
     pub(crate) async fn report_job(&self, report: ReportJobArguments) -> Result<(), ToolError> {
-        let reported = self.ask_until_answered(0, InboxAction::ReportJob(report), Duration::ZERO);
-        reported.await.map(drop)
+        self.at_once(InboxAction::ReportJob(report)).await.map(drop)
     }
 
     /// Claims a topic if it is free. The inbox's node may wait for less time than `wait`.
@@ -127,34 +123,28 @@ impl RemoteInbox<'_> {
     ) -> Result<ClaimOutcome, ToolError> {
         let action = InboxAction::ClaimTopic(topic.clone());
         let reason = reason.map_or_else(Bytes::new, |reason| reason.to_string().into());
-        let outcome = self.send_until_answered(0, action, reason, wait).await?;
+        let outcome = self.send(0, action, reason, wait).await?;
         self.parse(&outcome.unwrap_or_default())
     }
 
     pub(crate) async fn release_topic(&self, topic: &Topic) -> Result<ReleaseResult, ToolError> {
         let action = InboxAction::ReleaseTopic(topic.clone());
-        let result = self.ask_until_answered(0, action, Duration::ZERO).await?;
-        self.parse(&result.unwrap_or_default())
+        self.parse(&self.at_once(action).await?)
     }
 
     /// Ends the inbox.
     pub(crate) async fn end(&self) -> Result<(), ToolError> {
-        let ended = self.ask_until_answered(0, InboxAction::End, Duration::ZERO);
-        ended.await.map(drop)
+        self.at_once(InboxAction::End).await.map(drop)
     }
 
-    async fn ask_until_answered(
-        &self,
-        call: u64,
-        action: InboxAction,
-        wait: Duration,
-    ) -> Result<Option<Bytes>, ToolError> {
-        self.send_until_answered(call, action, Bytes::new(), wait)
-            .await
+    /// Asks for something for which the inbox need not wait.
+    async fn at_once(&self, action: InboxAction) -> Result<Bytes, ToolError> {
+        let answer = self.send(0, action, Bytes::new(), Duration::ZERO).await?;
+        Ok(answer.unwrap_or_default())
     }
 
     /// Asks again while there is no link, for some seconds.
-    async fn send_until_answered(
+    async fn send(
         &self,
         call: u64,
         action: InboxAction,

@@ -28,7 +28,7 @@ impl Call<'_> {
         name: &str,
         mut given: JsonObject,
         meta: &mut JsonObject,
-    ) -> Result<Option<Value>, ToolError> {
+    ) -> Result<Value, ToolError> {
         let attachment = caller.attachment();
         let cursor = given.remove("cursor").unwrap_or_default();
         given.retain(|field, _| !HIDDEN.contains(&field.as_str()));
@@ -40,11 +40,9 @@ impl Call<'_> {
                 return Err(ToolError::argument("scope", "you receive only in your own"));
             }
             "subscribe" => {
-                return add_topics(caller, parse_arguments(given)?, cursor.as_str(), meta)
-                    .await
-                    .map(Some);
+                return add_topics(caller, parse_arguments(given)?, cursor.as_str(), meta).await;
             }
-            "unsubscribe" => return remove_topics(caller, parse_arguments(given)?).map(Some),
+            "unsubscribe" => return remove_topics(caller, parse_arguments(given)?),
             "receive" => return self.receive_attached(caller, given, meta).await,
             "take_job" => {
                 let topic = given.entry("topic").or_insert(Value::Null);
@@ -62,7 +60,7 @@ impl Call<'_> {
             given.insert("inbox".into(), json!(caller.handle));
         }
         let mut result = self.run(name, given).await?;
-        let inbox = result.as_mut().and_then(|result| take(result, "inbox"));
+        let inbox = take(&mut result, "inbox");
         if let ("request" | "get", Some(Value::String(handle))) = (name, inbox) {
             let earlier = attachment.long_answer.lock().replace(handle);
             if let Some(earlier) = earlier.as_deref().and_then(InboxHandle::parse) {
@@ -91,12 +89,12 @@ impl Call<'_> {
         caller: &AttachedCaller,
         mut given: JsonObject,
         meta: &mut JsonObject,
-    ) -> Result<Option<Value>, ToolError> {
+    ) -> Result<Value, ToolError> {
         let attachment = caller.attachment();
         if let Some(handle) = self.unread_answer(attachment) {
             given.insert("inbox".into(), handle.into());
             let mut part = self.run("receive", given).await?;
-            part.as_mut().and_then(|part| take(part, "cursor"));
+            take(&mut part, "cursor");
             return Ok(part);
         }
         // The agent has no cursor until a result of this inbox has reached it.
@@ -110,7 +108,7 @@ impl Call<'_> {
         let cursor = cursor.unwrap_or_else(|| Cursor::default().to_string());
         given.insert("inbox".into(), json!(caller.handle));
         given.insert("cursor".into(), cursor.into());
-        let mut result = self.run("receive", given).await?.unwrap_or_default();
+        let mut result = self.run("receive", given).await?;
         let next = take(&mut result, "cursor");
         meta.extend(next.map(|next| (AttachEvent::CURSOR_KEY.to_owned(), next)));
         let passed = take(&mut result, "passed").unwrap_or_default();
@@ -121,7 +119,7 @@ impl Call<'_> {
             result["interrupted"] = true.into();
             result["hint"] = INTERRUPTED.into();
         }
-        Ok(Some(result))
+        Ok(result)
     }
 
     /// Returns the handle of the inbox that has the rest of a long answer.

@@ -8,8 +8,7 @@ use rmcp::model::{
     ProgressNotificationParam, ProgressToken,
 };
 use rmcp::service::RequestContext;
-use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tidings::access::Operation;
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use tidings::{AgentName, Metadata, Pattern, QueueGroup, Scope, Session, SubscribeOptions};
@@ -55,7 +54,7 @@ impl Call<'_> {
             Some(caller) => self.run_attached(caller, name, given, &mut meta).await,
             None => self.run(name, given).await,
         };
-        let mut result = match outcome.transpose()? {
+        let mut result = match outcome {
             Ok(value) => CallToolResult::structured(self.with_warning(name, value)),
             Err(error) => CallToolResult::error(vec![ContentBlock::text(error.shortened())]),
         };
@@ -63,29 +62,22 @@ impl Call<'_> {
         Some(result)
     }
 
-    pub(super) async fn run(
-        &self,
-        name: &str,
-        given: JsonObject,
-    ) -> Result<Option<Value>, ToolError> {
-        let result = match name {
-            "publish" => to_value(self.publish(parse_arguments(given)?).await?),
-            "subscribe" => to_value(self.subscribe(parse_arguments(given)?).await?),
-            "receive" => to_value(self.receive(parse_arguments(given)?).await?),
-            "unsubscribe" => to_value(self.unsubscribe(parse_arguments(given)?).await?),
-            "request" => to_value(self.request(parse_arguments(given)?).await?),
-            "get" => to_value(self.get(parse_arguments(given)?)?),
-            "claim" => to_value(self.claim(parse_arguments(given)?).await?),
-            "release" => to_value(self.release(parse_arguments(given)?).await?),
-            "submit_job" => to_value(self.submit_job(given).await?),
-            "take_job" => to_value(self.take_job(parse_arguments(given)?).await?),
-            "report_job" => to_value(self.report_job(parse_arguments(given)?).await?),
-            "get_job" => to_value(self.get_job(parse_arguments(given)?).await?),
-            _ => {
-                return operation_tools::call(name, given, Context::of_caller(self.caller)).await;
-            }
-        };
-        Ok(Some(result))
+    pub(super) async fn run(&self, name: &str, given: JsonObject) -> Result<Value, ToolError> {
+        Ok(match name {
+            "publish" => json!(self.publish(parse_arguments(given)?).await?),
+            "subscribe" => json!(self.subscribe(parse_arguments(given)?).await?),
+            "receive" => json!(self.receive(parse_arguments(given)?).await?),
+            "unsubscribe" => json!(self.unsubscribe(parse_arguments(given)?).await?),
+            "request" => json!(self.request(parse_arguments(given)?).await?),
+            "get" => json!(self.get(parse_arguments(given)?)?),
+            "claim" => json!(self.claim(parse_arguments(given)?).await?),
+            "release" => json!(self.release(parse_arguments(given)?).await?),
+            "submit_job" => json!(self.submit_job(given).await?),
+            "take_job" => json!(self.take_job(parse_arguments(given)?).await?),
+            "report_job" => json!(self.report_job(parse_arguments(given)?).await?),
+            "get_job" => json!(self.get_job(parse_arguments(given)?).await?),
+            _ => operation_tools::call(name, given, Context::of_caller(self.caller)).await?,
+        })
     }
 
     /// Adds the context of the call's trace, unless the agent has set one itself.
@@ -113,7 +105,7 @@ impl Call<'_> {
         self.continue_trace(&mut given.headers);
         let wait = self.shared.node.config().limits.publish_wait_max.get();
         if let Some(handle) = &given.inbox {
-            return match self.inbox(handle)? {
+            return match self.inbox(handle, ToolError::unknown_inbox)? {
                 FoundInbox::Here(_, inbox) => inbox.publish(given, wait).await,
                 FoundInbox::Elsewhere(inbox) => inbox.publish(&given, wait).await,
             };
@@ -151,7 +143,7 @@ impl Call<'_> {
     async fn receive(&self, given: ReceiveArguments) -> Result<ReceiveResult, ToolError> {
         check_range("wait_seconds", given.wait_seconds, 0..=WAIT_SECONDS_MAX)?;
         check_range("messages_max", given.messages_max, 1..=ITEMS_MAX)?;
-        let inbox = self.inbox(&given.inbox)?;
+        let inbox = self.inbox(&given.inbox, ToolError::unknown_inbox)?;
         let cursor = given.cursor.filter(|cursor| !cursor.is_empty());
         let wanted = Wanted {
             messages_max: given.messages_max,
@@ -187,7 +179,7 @@ impl Call<'_> {
         &self,
         given: UnsubscribeArguments,
     ) -> Result<UnsubscribeResult, ToolError> {
-        match self.inbox(&given.inbox)? {
+        match self.inbox(&given.inbox, ToolError::unknown_inbox)? {
             FoundInbox::Here(handle, _) => self.shared.inboxes.end(&handle.secret),
             FoundInbox::Elsewhere(inbox) => inbox.end().await?,
         }
@@ -217,11 +209,7 @@ impl Call<'_> {
         Ok(self.caller.publish_scope(named)?)
     }
 
-    pub(super) fn inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
-        self.inbox_or(handle, ToolError::unknown_inbox)
-    }
-
-    pub(super) fn inbox_or(
+    pub(super) fn inbox(
         &self,
         handle: &str,
         unknown: fn(Duration) -> ToolError,
@@ -306,10 +294,6 @@ pub(super) fn subscribe_options(
         queue,
         metadata: metadata.map_err(|error| ToolError::argument("metadata", error))?,
     })
-}
-
-fn to_value(result: impl Serialize) -> Value {
-    serde_json::to_value(result).expect("names, numbers and texts always serialise")
 }
 
 /// How long `subscribe` waits until all nodes know the subscription. After that it succeeds anyway.

@@ -40,7 +40,7 @@ impl Call<'_> {
         given: ReleaseArguments,
     ) -> Result<ReleaseResult, ToolError> {
         let topic = claimed_topic(given.topic.as_deref(), given.path.as_deref())?;
-        match self.inbox_or(&given.inbox, ToolError::unknown_claim_inbox)? {
+        match self.inbox(&given.inbox, ToolError::unknown_claim_inbox)? {
             FoundInbox::Here(_, inbox) => Ok(inbox.release_topic(&topic)),
             FoundInbox::Elsewhere(inbox) => inbox.release_topic(&topic).await,
         }
@@ -55,7 +55,7 @@ impl Call<'_> {
         reason: Option<ClaimReason>,
         wait: Duration,
     ) -> Result<ClaimResult, ToolError> {
-        let inbox = self.inbox_or(&handle, ToolError::unknown_claim_inbox)?;
+        let inbox = self.inbox(&handle, ToolError::unknown_claim_inbox)?;
         let node = &self.shared.node;
         let until = Instant::now() + wait;
         let trying = async {

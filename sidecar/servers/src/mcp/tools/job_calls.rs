@@ -96,7 +96,7 @@ impl Call<'_> {
         let Some(handle) = given.inbox.filter(|handle| !handle.is_empty()) else {
             return self.open_for_jobs(&pattern, given.agent, given.scope);
         };
-        let inbox = self.job_inbox(&handle)?;
+        let inbox = self.inbox(&handle, ToolError::unknown_job_inbox)?;
         let mut pickup = inbox.pick_up_job(&pattern).await?;
         let own_mail = self.own_mail_beside(&pattern);
         if let Some(own_mail) = own_mail.filter(|_| pickup.is_empty()) {
@@ -183,7 +183,7 @@ impl Call<'_> {
         &self,
         given: ReportJobArguments,
     ) -> Result<ReportJobResult, ToolError> {
-        match self.job_inbox(&given.inbox)? {
+        match self.inbox(&given.inbox, ToolError::unknown_job_inbox)? {
             FoundInbox::Here(_, inbox) => inbox.report_job(given)?,
             FoundInbox::Elsewhere(inbox) => inbox.report_job(given).await?,
         }
@@ -203,10 +203,6 @@ impl Call<'_> {
             None => request.run(&context).await?,
         };
         Ok(JobResult::in_full(&job, given.offset))
-    }
-
-    fn job_inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
-        self.inbox_or(handle, ToolError::unknown_job_inbox)
     }
 }
 

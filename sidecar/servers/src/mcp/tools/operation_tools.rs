@@ -195,27 +195,26 @@ async fn change_job(request: ChangeJob, context: Context) -> Result<JobResult, T
     Ok(JobResult::summary(&request.run(&context).await?))
 }
 
-/// Runs the tool of this name. Returns `None` if there is no such tool.
+/// Runs the tool of this name.
 pub(super) async fn call(
     name: &str,
     mut given: JsonObject,
     context: Context,
-) -> Result<Option<Value>, ToolError> {
+) -> Result<Value, ToolError> {
     let mut all = CLUSTER.iter().chain(&*JOBS);
-    let Some(found) = all.find(|found| found.tool.name == name) else {
-        return Ok(None);
-    };
+    let found = all.find(|found| found.tool.name == name);
+    let found = found.ok_or_else(|| ToolError("There is no such tool.".into()))?;
     if let Some(default) = found.page_items {
         let limit = given.remove("items_max").or_else(|| given.remove("limit"));
         let limit = serde_json::from_value::<Count<1, ITEMS_MAX>>(limit.unwrap_or(default.into()));
         let limit = limit.map_err(|error| ToolError::argument("items_max", error))?;
         given.insert("limit".into(), limit.get().into());
     }
-    (found.run)(given, context).await.map(Some)
+    (found.run)(given, context).await
 }
 
 pub(super) struct OperationTool {
-    tool: Tool,
+    pub(super) tool: Tool,
     /// The default length of a page, if the tool returns pages.
     page_items: Option<usize>,
     run: Box<dyn Fn(JsonObject, Context) -> Running + Send + Sync>,
@@ -256,10 +255,6 @@ impl OperationTool {
         properties["items_max"]["maximum"] = ITEMS_MAX.into();
         self.page_items = Some(default);
         self
-    }
-
-    pub(super) fn listed(&self) -> Tool {
-        self.tool.clone()
     }
 }
 

@@ -32,7 +32,8 @@ impl Call<'_> {
         let payload = given.payload.clone();
         let message = build_message(&given.topic, payload, given.encoding, &given.headers)?;
         let scope = self.publish_scope(given.scope.take())?;
-        let inbox = given.inbox.as_ref().map(|handle| self.inbox(handle));
+        let find = |handle| self.inbox(handle, ToolError::unknown_inbox);
+        let inbox = given.inbox.as_deref().map(find);
         let inbox = inbox.transpose()?;
         let mut opened = None;
         let asker = match (&inbox, self.attached_session(&scope)) {
