@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, EncodeMetric, NoLabelSet,
+};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::{MetricType, info::Info};
@@ -69,9 +71,9 @@ impl Collector for HttpState {
         let peers = membership.nodes_live.saturating_sub(1);
         to.gauge("peers", "Live peers", peers)?;
         let help = "1 if the node has seeds and no live peer, otherwise 0";
-        to.gauge("alone", help, i64::from(self.node.alone().is_some()))?;
+        to.gauge("alone", help, self.node.alone().is_some())?;
         let help = "1 if the node reaches a majority of the voters, otherwise 0";
-        to.gauge("majority", help, i64::from(self.node.voters().has_majority))?;
+        to.gauge("majority", help, self.node.voters().has_majority)?;
         to.gauge("links", "Links to peers that are up", transport.links)?;
         let links = self.node.links();
         to.link_paths(&links)?;
@@ -267,17 +269,13 @@ impl Writer<'_> {
             self.time("client_certificate_expiry", help, certificate.not_after())?;
         }
         let help = "1 if the node could not load its changed settings or certificates, otherwise 0";
-        self.gauge(
-            "reload_failing",
-            help,
-            i64::from(!state.reloads.failed().is_empty()),
-        )?;
+        self.gauge("reload_failing", help, !state.reloads.failed().is_empty())?;
         if let Some(renewal) = state.certificate.renewal() {
             let help = "1 if the last attempt to renew the node's certificate failed, otherwise 0";
             self.gauge(
                 "certificate_renewal_failing",
                 help,
-                i64::from(renewal.problem.is_some()),
+                renewal.problem.is_some(),
             )?;
         }
         if let Some(authority) = state.certificate.authority() {
@@ -306,9 +304,6 @@ impl Writer<'_> {
     fn limits(&mut self, reached: &[ReachedLimit], shortages: &[Shortage]) -> fmt::Result {
         let help = "1 if this node has reached the limit in the last five minutes, or a peer has \
                     refused something of this node because of it";
-        let mut family =
-            self.0
-                .encode_descriptor("limit_reached", help, None, MetricType::Gauge)?;
         let mut series = BTreeMap::new();
         for limit in MembershipLimit::ALL {
             for (by, is_peer) in [("self", false), ("peer", true)] {
@@ -326,32 +321,26 @@ impl Writer<'_> {
                 *case = (true, shortage.identity());
             }
         }
-        for ((limit, by), (is_reached, identity)) in series {
-            let mut labels = vec![("limit", limit), ("by", by)];
-            labels.extend(identity.map(|name| ("identity", name)));
-            ConstGauge::new(i64::from(is_reached)).encode(family.encode_family(&labels)?)?;
-        }
-        Ok(())
+        let rows = series
+            .into_iter()
+            .map(|((limit, by), (is_reached, identity))| {
+                let mut labels = vec![("limit", limit), ("by", by)];
+                labels.extend(identity.map(|name| ("identity", name)));
+                (labels, i64::from(is_reached))
+            });
+        self.gauges("limit_reached", help, None, rows)
     }
 
     fn accounts(&mut self, accounts: &Accounts) -> fmt::Result {
         let help = "Identities, and connections without one, that have a session or make the node hold something";
         self.gauge("accounts", help, accounts.count())?;
         let help = "The amount of each limited resource that all accounts hold together";
-        let mut family = self
-            .0
-            .encode_descriptor("charged", help, None, MetricType::Gauge)?;
-        for resource in Resource::ALL {
-            let gauge =
-                ConstGauge::new(i64::try_from(accounts.held(*resource)).unwrap_or(i64::MAX));
-            gauge.encode(family.encode_family(&[("limit", resource.name())])?)?;
-        }
-        Ok(())
+        let row = |it: &Resource| ([("limit", it.name())], saturated(accounts.held(*it)));
+        self.gauges("charged", help, None, Resource::ALL.iter().map(row))
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) -> fmt::Result {
-        let gauge = ConstGauge::new(value.try_into().unwrap_or(i64::MAX));
-        self.metric(name, help, None, &gauge)
+        self.metric(name, help, None, &ConstGauge::new(saturated(value)))
     }
 
     fn time(&mut self, name: &str, help: &str, unix: Duration) -> fmt::Result {
@@ -381,21 +370,14 @@ impl Writer<'_> {
         for up in links.iter().filter_map(|link| link.up.as_ref()) {
             *counts.entry(up.path.to_string()).or_default() += 1;
         }
-        let (help, kind) = ("Links that are up, by path", MetricType::Gauge);
-        let mut family = self.0.encode_descriptor("link_paths", help, None, kind)?;
-        counts.into_iter().try_for_each(|(path, count)| {
-            ConstGauge::new(count).encode(family.encode_family(&[("path", path)])?)
-        })
+        let rows = counts.into_iter().map(|(path, n)| ([("path", path)], n));
+        self.gauges("link_paths", "Links that are up, by path", None, rows)
     }
 
     fn jobs(&mut self, stats: &JobStats) -> fmt::Result {
         let help = "Jobs that this node owns, by state";
-        let kind = MetricType::Gauge;
-        let mut family = self.0.encode_descriptor("jobs", help, None, kind)?;
-        for state in JobState::ALL {
-            let jobs = i64::try_from(stats.owned.of(state)).unwrap_or(i64::MAX);
-            ConstGauge::new(jobs).encode(family.encode_family(&[("state", state.name())])?)?;
-        }
+        let row = |state: JobState| ([("state", state.name())], saturated(stats.owned.of(state)));
+        self.gauges("jobs", help, None, JobState::ALL.map(row))?;
         let help = "Waiting jobs of this node that a worker could get now";
         self.gauge("jobs_ready", help, stats.ready)?;
         let help = "Waiting jobs of this node that are not due yet, including schedules";
@@ -407,9 +389,9 @@ impl Writer<'_> {
         self.gauge("job_store_bytes", help, stats.bytes)?;
         let help =
             "1 if the disk is full, or the job store cannot be opened or has stalled, otherwise 0";
-        self.gauge("job_store_failing", help, i64::from(stats.is_store_failing))?;
+        self.gauge("job_store_failing", help, stats.is_store_failing)?;
         let help = "1 if the job store is damaged and needs a repair, otherwise 0";
-        self.gauge("job_store_damaged", help, i64::from(stats.is_store_damaged))?;
+        self.gauge("job_store_damaged", help, stats.is_store_damaged)?;
         self.gauge("job_workers", "Workers on this node", stats.workers)?;
 
         let help = "Jobs that were submitted and stored on this node";
@@ -444,40 +426,31 @@ impl Writer<'_> {
         if topics_max == 0 {
             return Ok(());
         }
-        let named = &backlogs[..backlogs.len().min(topics_max)];
+        let named = backlogs.iter().take(topics_max).map(|backlog| {
+            let (scope, topic) = (backlog.scope.as_str(), backlog.topic.as_str());
+            ([("scope", scope), ("topic", topic)], backlog)
+        });
         let help = "Ready jobs of this node, for the topics with the oldest and the most";
-        self.by_topic("topic_jobs_ready", help, None, named, |backlog| {
-            backlog.ready as f64
-        })?;
+        let ready = named.clone().map(|(labels, it)| (labels, it.ready as f64));
+        self.gauges("topic_jobs_ready", help, None, ready)?;
         let help = "How long the oldest ready job of each such topic has waited for a worker";
-        let seconds = |backlog: &TopicBacklog| age(backlog).as_secs_f64();
-        self.by_topic(
-            "topic_jobs_oldest_ready",
-            help,
-            Some(&Unit::Seconds),
-            named,
-            seconds,
-        )
+        let ages = named.map(|(labels, it)| (labels, age(it).as_secs_f64()));
+        self.gauges("topic_jobs_oldest_ready", help, Some(&Unit::Seconds), ages)
     }
 
-    fn by_topic(
+    fn gauges(
         &mut self,
         name: &str,
         help: &str,
         unit: Option<&Unit>,
-        backlogs: &[TopicBacklog],
-        value: impl Fn(&TopicBacklog) -> f64,
+        rows: impl IntoIterator<Item = (impl EncodeLabelSet, impl EncodeGaugeValue)>,
     ) -> fmt::Result {
-        let mut family = self
-            .0
-            .encode_descriptor(name, help, unit, MetricType::Gauge)?;
-        backlogs.iter().try_for_each(|backlog| {
-            let labels = [
-                ("scope", backlog.scope.as_str()),
-                ("topic", backlog.topic.as_str()),
-            ];
-            ConstGauge::new(value(backlog)).encode(family.encode_family(&labels)?)
-        })
+        let kind = MetricType::Gauge;
+        let mut family = self.0.encode_descriptor(name, help, unit, kind)?;
+        for (labels, value) in rows {
+            ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
     }
 
     /// Writes the messages and bytes that were published, by topic or by identity.
@@ -508,4 +481,8 @@ impl Writer<'_> {
         let mut family = self.0.encode_descriptor(name, help, None, kind)?;
         rows.try_for_each(|(labels, n)| ConstCounter::new(n).encode(family.encode_family(&labels)?))
     }
+}
+
+fn saturated(value: impl TryInto<i64>) -> i64 {
+    value.try_into().unwrap_or(i64::MAX)
 }
