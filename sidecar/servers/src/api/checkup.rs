@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 use tidings::claims::ClaimWait;
 use tidings::config::{Net, SystemNet};
 use tidings::identity::Validity;
-use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup, Reachability, ReachedLimit};
+use tidings::monitoring::{OpenPorts, PeerCheckup, Reachability, ReachedLimit};
 use tidings::{Node, NodeId, Scope, Topic};
 
 use super::nodes::NodeAnswer;
 
 /// The results of testing a node against its peers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 #[schemars(rename = "Checkup")]
 pub struct CheckupAnswer {
@@ -214,10 +214,10 @@ impl CheckupAnswer {
         let jobs = node.job_stats();
         let waiting = node.waiting_claims(8).into_iter();
         let certificate = node.certificate().zip(node.revocations());
-        let peers = |checkup: &Checkup| checkup.peers.iter().map(Into::into).collect();
+        let checkup = checkup.as_ref();
+        let peers = checkup.iter().flat_map(|checkup| &checkup.peers);
         Self {
             nodes: NodeAnswer::all(node),
-            policy_outdated: false,
             certificate: certificate.map(|(validity, revocations)| CertificateAnswer {
                 revoked: revocations.is_revoked(node.name(), validity.not_before()),
                 ..validity.into()
@@ -228,14 +228,10 @@ impl CheckupAnswer {
             job_disk_full: jobs.is_store_failing && jobs.store_problem.is_none(),
             job_store_problem: jobs.store_problem,
             data_dir_warning: node.data_dir_warning().map(str::to_owned),
-            udp_off: checkup.as_ref().is_some_and(|checkup| checkup.is_udp_off),
-            listens_on_tcp: checkup
-                .as_ref()
-                .is_some_and(|checkup| checkup.listens_on_tcp),
-            socket_buffer_bytes: checkup
-                .as_ref()
-                .and_then(|checkup| checkup.socket_buffer_bytes),
-            peers: checkup.as_ref().map(peers).unwrap_or_default(),
+            udp_off: checkup.is_some_and(|checkup| checkup.is_udp_off),
+            listens_on_tcp: checkup.is_some_and(|checkup| checkup.listens_on_tcp),
+            socket_buffer_bytes: checkup.and_then(|checkup| checkup.socket_buffer_bytes),
+            peers: peers.map(Into::into).collect(),
             jobs_lacking_copies: jobs_lacking_copies(node),
             reached_limits: LimitAnswer::all(node),
             waiting_claims: waiting
@@ -243,17 +239,11 @@ impl CheckupAnswer {
                 .collect(),
             majority_problem: node.voters().problem(),
             reachability,
-            lacks_seeds: false,
-            renewal: None,
-            authority: None,
-            client_certificate: None,
-            settings_needing_restart: Vec::new(),
-            failed_reloads: Vec::new(),
-            faulty_key_sets: Vec::new(),
             last_pause: node.stats().membership.last_pause.map(|pause| PauseAnswer {
                 length_ms: u64::try_from(pause.length.as_millis()).unwrap_or(u64::MAX),
                 seconds_ago: pause.ended_at.elapsed().as_secs(),
             }),
+            ..Self::default()
         }
     }
 }

@@ -8,27 +8,20 @@ use super::grants::Holder;
 use super::tokens::keys::TokenKeys;
 
 impl IdentitiesConfig {
-    fn warnings_about_answers(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (name, _) in self.roles.iter().filter(|(_, role)| can_ask_itself(role)) {
-            warnings.push(format!(
-                "role {name:?} can publish on any topic, by naming it as the reply subject of a request to \
-                 itself; replace `allow_responses` with \"_INBOX.>\" in `publish`"
-            ));
-        }
-        warnings
-    }
-
     /// Describes each way in which a role can do more than it seems, with the line that prevents it. `keys` are
     /// those of the same file.
     pub fn warnings(&self, keys: &TokenKeys) -> Vec<String> {
         let is_for_users = |name: &String| keys.0.iter().any(|key| key.roles.contains(name));
         let has_identity = |name: &String| self.identities.iter().any(|one| one.role == *name);
-        let mut configured = self.clone();
-        configured
-            .roles
-            .retain(|name, _| has_identity(name) || !is_for_users(name));
-        let mut warnings = configured.warnings_about_answers();
+        let mut warnings = Vec::new();
+        for (name, role) in &self.roles {
+            if (has_identity(name) || !is_for_users(name)) && can_ask_itself(role) {
+                warnings.push(format!(
+                    "role {name:?} can publish on any topic, by naming it as the reply subject of a request to \
+                     itself; replace `allow_responses` with \"_INBOX.>\" in `publish`"
+));
+            }
+        }
         for (name, role) in self.roles.iter().filter(|(name, _)| is_for_users(name)) {
             let permissions = role.spelled_out(Holder::User).permissions();
             if permissions.publish.allow.is_none() || permissions.subscribe.allow.is_none() {
@@ -100,7 +93,7 @@ mod tests {
             ),
         ] {
             let config: IdentitiesConfig = toml::from_str(&format!("[roles.r]\n{role}")).unwrap();
-            let warnings = config.warnings_about_answers();
+            let warnings = config.warnings(&TokenKeys::default());
             let advised = warnings.iter().filter_map(|text| text.split('`').nth(1));
             assert_eq!(advised.collect::<Vec<_>>(), lines, "{role}");
         }

@@ -129,18 +129,12 @@ pub(super) fn add_routes(table: &mut RouteTable) {
 
 /// Whether the node serves clients. It also does so while it looks for peers.
 async fn healthz(State(state): State<HttpState>) -> Response {
-    let Some(problem) = departure(&state) else {
-        return Json(Health {
-            status: "ok",
-            error: None,
-        })
-        .into_response();
+    let error = departure(&state);
+    let (code, status) = match error {
+        None => (StatusCode::OK, "ok"),
+        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
     };
-    let body = Json(Health {
-        status: "unavailable",
-        error: Some(problem),
-    });
-    (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
+    (code, Json(Health { status, error })).into_response()
 }
 
 async fn live() -> Json<Liveness> {

@@ -41,7 +41,7 @@ pub(super) fn definitions() -> Vec<Definition> {
 /// How many items a page may have.
 pub(crate) type PageItems = Count<1, 10_000>;
 
-fn page_items() -> PageItems {
+pub(super) fn page_items() -> PageItems {
     Count::of::<1_000>()
 }
 

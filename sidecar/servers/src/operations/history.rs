@@ -6,7 +6,7 @@ use tidings::config::{Count, Time};
 use tidings::history::{HistoryChange, HistoryPage, Retention, Start};
 use tidings::{Pattern, Scope};
 
-use super::cluster::PageItems;
+use super::cluster::{PageItems, page_items};
 use super::context::{Context, OperationError};
 use super::definition::{Definition, Effort, Request};
 use super::payload;
@@ -76,10 +76,6 @@ pub(crate) struct ReadHistory {
     /// The maximum number of messages to return.
     #[serde(default = "page_items")]
     pub(crate) limit: PageItems,
-}
-
-fn page_items() -> PageItems {
-    Count::of::<1_000>()
 }
 
 /// Successive messages of a history.

@@ -326,20 +326,14 @@ fn in_parts(event: WatchAnswer, bytes_max: usize) -> Vec<String> {
             more,
         } if json.len() > bytes_max && members.len() > 1 => {
             let rest = members.split_off(members.len() / 2);
-            let halves = [(nodes, members, true), (Vec::new(), rest, more)];
-            halves
-                .into_iter()
-                .flat_map(|(nodes, members, more)| {
-                    in_parts(
-                        WatchAnswer::Snapshot {
-                            nodes,
-                            members,
-                            more,
-                        },
-                        bytes_max,
-                    )
-                })
-                .collect()
+            let part = |nodes, members, more| WatchAnswer::Snapshot {
+                nodes,
+                members,
+                more,
+            };
+            let mut parts = in_parts(part(nodes, members, true), bytes_max);
+            parts.extend(in_parts(part(Vec::new(), rest, more), bytes_max));
+            parts
         }
         _ => vec![json],
     }

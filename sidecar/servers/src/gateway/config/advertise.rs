@@ -3,12 +3,13 @@ use std::net::SocketAddr;
 
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use tidings::gateway::{CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError};
 
 /// The client addresses that this node announces to the other
 /// nodes. Their clients connect here when they need another node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Advertise {
     /// The address at which the gateway listens, if other nodes can reach it. If the gateway
     /// listens on all interfaces, this is the node's own address with the gateway's port. If it
@@ -18,6 +19,7 @@ pub enum Advertise {
     /// No address: other nodes send no clients here.
     None,
     /// These addresses, at least one.
+    #[serde(untagged)]
     Addrs(Vec<ClientAddr>),
 }
 
@@ -64,16 +66,6 @@ impl Advertise {
             0 => Ok(Self::None),
             count if count > CLIENT_ADDRS_MAX => Err(ClientListenersError::TooMany(count)),
             _ => Ok(Self::Addrs(addrs)),
-        }
-    }
-}
-
-impl Serialize for Advertise {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Auto => serializer.serialize_str(AUTO),
-            Self::None => serializer.serialize_str(NONE),
-            Self::Addrs(addrs) => addrs.serialize(serializer),
         }
     }
 }

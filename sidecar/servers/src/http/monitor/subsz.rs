@@ -26,7 +26,7 @@ struct SubszQuery {
 }
 
 /// Statistics under the field names of the NATS server.
-#[derive(Serialize, JsonSchema)]
+#[derive(Default, Serialize, JsonSchema)]
 struct Subsz {
     /// The node's name and incarnation.
     server_id: String,
@@ -126,17 +126,9 @@ fn summary(state: &HttpState) -> Subsz {
         server_id: state.id(),
         now: format_time(state.node.unix_time()),
         num_subscriptions: subscriptions,
-        num_cache: 0,
-        num_inserts: 0,
-        num_removes: 0,
         num_matches: broadcasts,
-        cache_hit_rate: 0.0,
-        max_fanout: 0,
         avg_fanout: fanout,
-        total: None,
-        offset: None,
-        limit: None,
-        subscriptions_list: None,
+        ..Subsz::default()
     }
 }
 

@@ -2,22 +2,15 @@
 
 use axum::Json;
 use axum::http::StatusCode;
-use schemars::JsonSchema;
-use serde::Deserialize;
-use tidings::{Scope, Topic};
+use tidings::Topic;
 
+use super::topic::ScopeQuery;
 use crate::api::message::MessageEvent;
 use crate::callers::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::route_table::RouteTable;
 use crate::interface::route::Route;
-
-#[derive(Debug, Deserialize, JsonSchema)]
-struct KeptQuery {
-    /// The scope, if it is not your own.
-    scope: Option<Scope>,
-}
 
 pub(super) fn add_routes(table: &mut RouteTable) {
     let route = Route::new(
@@ -27,7 +20,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
         "Get the kept message",
     )
     .describe("Answers at once from this node's copy, without subscribing.")
-    .query::<KeptQuery>()
+    .query::<ScopeQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
     .answers(200, "The message, with its age.")
     .json::<MessageEvent>()
@@ -38,7 +31,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
 async fn get(
     caller: Caller,
     Path(topic): Path<Topic>,
-    Query(query): Query<KeptQuery>,
+    Query(query): Query<ScopeQuery>,
 ) -> Result<Json<MessageEvent>, Error> {
     let scope = caller.publish_scope(query.scope)?;
     let Some(kept) = caller.shared_session(&scope)?.kept(&topic)? else {

@@ -426,31 +426,22 @@ fn as_message(job: &mut Job) -> Message {
     let headers = applied.as_ref().unwrap_or(&message.headers);
     // Only well-formed lines are left after `with_sender`, so none can hide one of these names.
     let headers = headers.with_sender(message.sender());
-    let headers = job_options::without(
-        &headers,
-        [JOB, ATTEMPT, REDELIVERED, STOP_TIMEOUT, RESUMABLE],
-    )
-    .with(JOB, &job.id().to_string())
-    .and_then(|headers| headers.with(ATTEMPT, &job.attempt().to_string()))
-    .and_then(|headers| {
-        headers.with(
-            REDELIVERED,
-            if job.is_redelivered() {
-                "true"
-            } else {
-                "false"
-            },
-        )
-    })
-    .and_then(|headers| match job.stop_timeout() {
-        Some(time) => headers.with(STOP_TIMEOUT, &format!("{}ms", time.as_millis())),
-        None => Ok(headers),
-    })
-    .and_then(|headers| match job.is_resumable() {
-        true => headers.with(RESUMABLE, "true"),
-        false => Ok(headers),
-    })
-    .expect("digits can be added to a well-formed block");
+    let names = [JOB, ATTEMPT, REDELIVERED, STOP_TIMEOUT, RESUMABLE];
+    let values = [
+        Some(job.id().to_string()),
+        Some(job.attempt().to_string()),
+        Some(job.is_redelivered().to_string()),
+        job.stop_timeout()
+            .map(|time| format!("{}ms", time.as_millis())),
+        job.is_resumable().then(|| "true".to_owned()),
+    ];
+    let mut headers = job_options::without(&headers, names);
+    for (name, value) in names.into_iter().zip(values) {
+        if let Some(value) = value {
+            let added = headers.with(name, &value);
+            headers = added.expect("digits can be added to a well-formed block");
+        }
+    }
     Message::new(message.topic.clone(), payload).with_headers(headers)
 }
 
