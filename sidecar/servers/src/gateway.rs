@@ -61,23 +61,6 @@ pub use transport::unix_socket::UnixSocketListener;
 use transport::web_socket;
 pub(crate) use transport::web_socket::{Upgrade, WebSocket};
 
-/// Opens a gateway with a single TCP listener and serves its clients until the node stops. The node
-/// announces the address to the other nodes.
-///
-/// Use a [`Gateway`] to serve several listeners or to reload certificates.
-///
-/// # Errors
-/// See [`Gateway::new`].
-pub fn serve(
-    node: &Node,
-    listener: TcpListener,
-    config: GatewayConfig,
-) -> Result<Clients, TlsError> {
-    let gateway = Gateway::new(node, config, listener.local_addr().ok())?;
-    gateway.serve(listener);
-    Ok(gateway.clients().clone())
-}
-
 /// Checks that the certificates of this config can be read and used.
 ///
 /// # Errors

@@ -72,38 +72,19 @@ pub(crate) struct SidecarStatus {
 ///
 /// `clients` are the clients that it reports. Like the client gateway, HTTP keeps the node running:
 /// it ends with [`Node::leave`] or when its token is cancelled.
-pub fn serve(node: &Node, listener: TcpListener, config: HttpConfig, clients: &Clients) {
-    let revoker = Revoker::spawn(node, config.identities.logins());
-    serve_all(
-        node,
-        listener,
-        config,
-        clients,
-        None,
-        SidecarStatus::default(),
-        revoker,
-    );
-}
-
-/// Serves HTTP like [`serve`], and lets clients of this gateway connect by WebSocket under `/nats`.
-/// They count as clients of the gateway and not as connections of HTTP.
-pub fn serve_with_gateway(
+///
+/// With a `gateway`, its clients can connect by WebSocket under `/nats`. They count as clients of the
+/// gateway and not as connections of HTTP.
+pub fn serve(
     node: &Node,
     listener: TcpListener,
     config: HttpConfig,
-    gateway: &Gateway,
+    clients: &Clients,
+    gateway: Option<Gateway>,
 ) {
-    let clients = gateway.clients();
     let revoker = Revoker::spawn(node, config.identities.logins());
-    serve_all(
-        node,
-        listener,
-        config,
-        clients,
-        Some(gateway.clone()),
-        SidecarStatus::default(),
-        revoker,
-    );
+    let status = SidecarStatus::default();
+    serve_all(node, listener, config, clients, gateway, status, revoker);
 }
 
 pub(crate) fn serve_all(

@@ -35,7 +35,7 @@ impl HttpServer {
         };
         let node = Node::start(config, None).await.unwrap();
         let clients = Clients::new(&node, GatewayConfig::default(), None);
-        http::serve(&node, listener, http, &clients);
+        http::serve(&node, listener, http, &clients, None);
         Self { node, addr }
     }
 

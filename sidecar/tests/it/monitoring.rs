@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidings::config::{Count, MailboxConfig, Overflow};
 use tidings::{Config, LocalCluster, Node};
 use tidings_servers::auth::{Identities, IdentitiesConfig};
-use tidings_servers::gateway::{self, Clients};
+use tidings_servers::gateway::{Clients, Gateway};
 use tidings_servers::{GatewayConfig, HttpConfig, http};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -35,8 +35,10 @@ impl MonitoredNode {
         let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (listener, http) = (listen().await, listen().await);
         let (client, http_addr) = (listener.local_addr().unwrap(), http.local_addr().unwrap());
-        let clients = gateway::serve(&node, listener, config).unwrap();
-        http::serve(&node, http, HttpConfig::default(), &clients);
+        let gateway = Gateway::new(&node, config, Some(client)).unwrap();
+        gateway.serve(listener);
+        let clients = gateway.clients().clone();
+        http::serve(&node, http, HttpConfig::default(), &clients, None);
         Self {
             node,
             clients,

@@ -60,7 +60,14 @@ impl TestGateway {
     /// Opens a listener for HTTP, which also serves WebSocket, and returns its address.
     pub(crate) async fn http(&self) -> SocketAddr {
         let (listener, addr) = listen().await;
-        http::serve_with_gateway(&self.node, listener, HttpConfig::default(), &self.gateway);
+        let (config, gateway) = (HttpConfig::default(), Some(self.gateway.clone()));
+        http::serve(
+            &self.node,
+            listener,
+            config,
+            self.gateway.clients(),
+            gateway,
+        );
         addr
     }
 

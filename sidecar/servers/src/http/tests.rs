@@ -34,7 +34,7 @@ async fn start() -> (Node, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let base = format!("http://{}", listener.local_addr().unwrap());
     let clients = Clients::new(&node, GatewayConfig::default(), None);
-    serve(&node, listener, HttpConfig::default(), &clients);
+    serve(&node, listener, HttpConfig::default(), &clients, None);
     (node, base)
 }
 

@@ -45,6 +45,7 @@ async fn a_node_that_leaves_says_that_it_is_not_ready_before_it_refuses_a_client
         listener,
         HttpConfig::default(),
         gateway.clients(),
+        None,
     );
     let ready = async || {
         let url = format!("http://{http}/readyz");
