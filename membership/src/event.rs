@@ -85,6 +85,6 @@ pub enum Event {
 
 /// Receives changes of peers and their members before the view shows them. So a member that is in
 /// the view is always known to the sink. The gossip task calls it, so it must not block. Many
-/// events come in several calls, and other tasks run in between. With [`Links`](crate::Links), the
-/// sink keeps a silent peer for longer than the view does, and may learn of a new one earlier.
+/// events come in several calls, and other tasks run in between. The sink
+/// [keeps a silent peer](crate::Links) for longer than the view does, and may learn of a new one earlier.
 pub type EventSink = Box<dyn FnMut(Vec<Event>) + Send>;

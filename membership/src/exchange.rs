@@ -29,7 +29,7 @@ use crate::engine::state::State;
 use crate::exchange::long_answers::LongAnswers;
 use crate::fault::Fault;
 use crate::guard::Guard;
-use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::links::GOSSIP_BYTES_MAX;
 use crate::wire::gossip_message::{
     DeltaWriter, DigestEntry, GossipMessage, MessageKind, ValueRef, write_syn,
 };

@@ -3,7 +3,7 @@
 //! Outbound: it writes this node's values to its state and sends them to all live peers. [`Publisher`]
 //! decides when. Inbound: it lets the [`Messenger`] answer the messages of peers, and *pulls* the states that
 //! have changed into the view. It also shows the members that streams of changes have brought. It never
-//! opens a socket: messages go through a [`Pipe`](crate::Pipe).
+//! opens a socket: messages go through the [`Links`].
 
 mod compaction;
 mod departure;
@@ -33,21 +33,20 @@ use crate::changes::reader::StreamEvent;
 use crate::checkpoint::budget::Budget;
 use crate::config::Config;
 use crate::credentials::Keyring;
-use crate::event::EventSink;
 use crate::exchange::Exchange;
 use crate::fault::Fault;
 use crate::gossip::compaction::{compact, drop_checkpoint, shorten_for_departure};
 use crate::gossip::messenger::{Followup, Messenger};
-use crate::gossip::port::Arrival;
+use crate::gossip::port::{Arrival, Port};
 use crate::gossip::publisher::Publisher;
 use crate::gossip::shared::{GossipShared, Written};
 use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::waits::{align, at, changed_in, every};
 use crate::limits::Limit;
 use crate::links::Links;
+use crate::network::Network;
 use crate::peers::Peers;
 use crate::peers::observe::observe_node;
-use crate::pipe::Pipe;
 use crate::record_signer::{RecordSigner, log_unsigned};
 use crate::rounds::{Outgoing, Round, Rounds};
 use crate::view::store::ViewStore;
@@ -58,6 +57,8 @@ pub(crate) struct Gossip {
     config: Config,
     pub(crate) shared: Arc<GossipShared>,
     pub(crate) views: Arc<ViewStore>,
+    pub(crate) keyring: Keyring,
+    links: Arc<dyn Links>,
     messenger: Messenger,
     peers: Peers,
     rounds: Rounds,
@@ -78,31 +79,42 @@ impl Gossip {
         config: Config,
         local_run: NodeRun,
         cluster: ClusterName,
-        keyring: Keyring,
-        pipe: Pipe,
-        events: EventSink,
+        network: Network,
     ) -> Result<Self, SignError> {
         let now = Instant::now();
+        let keyring = Keyring::new(network.credentials);
         let revoked = keyring.credentials().map(|it| it.revocations);
         let beat = config.interval.get() / BEATS;
         let record_signer =
             RecordSigner::new(cluster.clone(), local_run.clone(), keyring.clone(), beat)?;
         let heartbeat = record_signer.heartbeat.clone();
-        let mut exchange =
-            Exchange::start(cluster, local_run.clone(), heartbeat.clone(), keyring).await;
+        let mut exchange = Exchange::start(
+            cluster,
+            local_run.clone(),
+            heartbeat.clone(),
+            keyring.clone(),
+        )
+        .await;
         record_signer.begin(&mut exchange.engine, config.buckets.get())?;
         let shared = Arc::<GossipShared>::default();
         shared
             .version
             .store(exchange.engine.local().version(), Relaxed);
         let rng = StdRng::from_rng(&mut rand::rng());
+        let links = network.links;
+        let port = Port::new(Arc::clone(&links), network.inbound, Arc::clone(&shared));
+        let mut peers = Peers::new(&config, local_run.clone());
+        peers.hold = links.hold();
+        peers.has_change_streams = links.carry_changes();
         Ok(Self {
             views: Arc::new(ViewStore::new(&config, local_run.clone())),
-            messenger: Messenger::new(&config, exchange, pipe, Arc::clone(&shared)),
+            messenger: Messenger::new(&config, exchange, port),
+            keyring,
+            links,
             shared,
-            peers: Peers::new(&config, local_run.clone()),
+            peers,
             rounds: Rounds::new(&config, local_run, heartbeat, rng, now),
-            feed: SinkFeed::new(events),
+            feed: SinkFeed::new(network.events),
             revoked,
             record_signer,
             publisher: Publisher::new(&config, now),
@@ -157,7 +169,7 @@ impl Gossip {
                 () = self.shared.renewed.notified() => self.renew().await,
                 () = self.shared.leaving.notified() => self.leave().await,
                 _ = round.tick() => {
-                    if !is_aligned && let Some(origin) = self.shared.links().and_then(Links::timer_origin) {
+                    if !is_aligned && let Some(origin) = self.links.timer_origin() {
                         align(&mut round, origin);
                         align(&mut rejoin, origin);
                         is_aligned = true;
@@ -259,7 +271,7 @@ impl Gossip {
     async fn fit_checkpoints(&mut self) {
         let now = Instant::now();
         let peers = self.peers.count_recent(now);
-        let is_only_path = peers > 0 && !self.shared.has_change_streams();
+        let is_only_path = peers > 0 && !self.links.carry_changes();
         self.views.set_needs_checkpoints(is_only_path);
         let checkpoints = &mut self.publisher.checkpoints;
         if checkpoints.budget.is_only_path() != is_only_path {
@@ -340,31 +352,21 @@ impl Gossip {
 
     /// Reads the states that have changed into the view, together with the peers that may have turned.
     async fn pull(&mut self) {
-        let shared = Arc::clone(&self.shared);
-        let mut heard = Vec::new();
-        // Without probes, the heartbeats in all states are the signs of life.
-        if shared.probing_links().is_none() {
-            self.messenger.exchange.touch_all();
-            heard.extend(shared.heard().into_values());
-            heard.extend(shared.links().into_iter().flat_map(Links::heard));
-        }
-        self.peers.has_change_streams = shared.has_change_streams();
         let mut names = self.messenger.exchange.take_changed();
         names.extend(self.peers.unsettled().cloned());
         let exchange = &self.messenger.exchange;
         let observe = |name| observe_node(exchange, name, &self.peers, self.revoked.as_ref());
         let nodes = names.iter().filter_map(observe).collect();
-        self.peers.hold = shared.links().map_or(Duration::ZERO, Links::hold);
-        let mut observed = self.step(|round| round.observe(nodes, &heard));
+        let mut observed = self.step(|round| round.observe(nodes));
         for run in &observed.forgotten {
             let has_ended = self.peers.book.has_ended(run);
             self.messenger.exchange.forget(run, has_ended);
-            shared.forget_heard(&run.node);
+            self.shared.forget_heard(&run.node);
         }
-        let malformed = &shared.counters.values_malformed;
+        let malformed = &self.shared.counters.values_malformed;
         malformed.fetch_add(observed.malformed, Relaxed);
         if let Some(later) = observed.outdated_by {
-            shared.outdated_by.send_replace(Some(later));
+            self.shared.outdated_by.send_replace(Some(later));
         }
         let _readers = std::mem::take(&mut self.awaiting_pull);
         let has_caught_up = self.messenger.exchange.has_caught_up;
@@ -380,9 +382,7 @@ impl Gossip {
             .update_views(&observed.changed, &mut remote, &mut routed);
         let gone = Arc::new(self.peers.gone());
         self.feed.advance(routed, &gone).await;
-        if let Some(links) = shared.links() {
-            self.feed.set_held(self.peers.held(), &remote, links);
-        }
+        self.feed.set_held(self.peers.held(), &remote, &*self.links);
         // Replaces only the remote part, because local joins may have happened meanwhile.
         self.views
             .set_peers(remote, self.feed.held(), gone, has_caught_up);
@@ -399,7 +399,7 @@ impl Gossip {
             version: self.messenger.local().version(),
             rounds: &mut self.rounds,
             peers: &mut self.peers,
-            links: self.shared.probing_links(),
+            links: &*self.links,
             now: Instant::now(),
             outgoing: Vec::new(),
         };

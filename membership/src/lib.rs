@@ -1,7 +1,7 @@
 //! Cluster membership: gossips topics, members and nodes until every node has the same view.
 //!
 //! [`Membership::join`] adds a member on this node. A [`View`] is a snapshot of all members on
-//! all nodes, and a [`Watch`] reports changes. Gossip messages travel through a [`Pipe`], and the
+//! all nodes, and a [`Watch`] reports changes. Gossip messages travel over [`Links`], and the
 //! changes of members from a [`ChangeWriter`] to a [`ChangeReader`], so this crate never opens a socket.
 
 mod bucket;
@@ -25,8 +25,8 @@ mod links;
 mod members;
 mod membership;
 mod names;
+mod network;
 mod peers;
-mod pipe;
 mod record_signer;
 mod rounds;
 mod stats;
@@ -41,7 +41,7 @@ pub use error::{DescribeError, GossipError, JoinError, LeaveError, StartError, U
 pub use event::{Event, EventSink};
 pub use fault::{Fault, Faults};
 pub use limits::{Limit, ReachedLimit};
-pub use links::{Delivery, Links};
+pub use links::{GOSSIP_BYTES_MAX, Links};
 pub use members::entry::Profile;
 pub use members::quota::MembershipQuota;
 pub use membership::{Membership, Task};
@@ -60,7 +60,7 @@ pub use names::topic_info::{
     Stamp, TOPIC_DESCRIPTION_BYTES_MAX, TOPIC_LABEL_BYTES_MAX, TopicInfo, TopicInfoError,
     TopicPart, TopicRecord,
 };
-pub use pipe::{Blame, GOSSIP_BYTES_MAX, Handover, Inbound, Outbound, Pipe, Receiving};
+pub use network::Network;
 pub use stats::{Pause, Stats};
 pub use tidings_bounds::TokenBucket;
 pub use view::joins::Joins;

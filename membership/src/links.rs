@@ -1,14 +1,20 @@
-use std::fmt::Debug;
-use std::pin::Pin;
+//! What membership needs from the network. It opens no socket itself.
+
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_core::future::BoxFuture;
 use tidings_identity::{NodeId, NodeRun};
 use tokio::time::Instant;
 
-use crate::pipe::Handover;
+/// The longest gossip message, in bytes.
+pub const GOSSIP_BYTES_MAX: usize = 65_507;
 
-/// The links that carry a node's messages, as far as membership has to do with them.
+/// The links that carry a node's messages, as far as membership has to do with them. By default, each
+/// method describes a node that reaches no peer.
+///
+/// Messages may be lost, repeated, reordered or corrupt. Gossip accepts only signed records of each node.
 ///
 /// The view drops a peer as soon as it is down. Delivery may wait longer: for the
 /// [hold](Self::hold), the [`EventSink`](crate::EventSink) keeps the peer and its members. The sink
@@ -16,31 +22,28 @@ use crate::pipe::Handover;
 /// or if it has restarted, has left or is revoked.
 ///
 /// The gossip task calls these methods, so they must not block.
-pub trait Links: Debug + Send + Sync {
-    /// Returns how long the sink keeps a peer that is down.
-    fn hold(&self) -> Duration;
+pub trait Links: Send + Sync {
+    /// Sends a message of at most [`GOSSIP_BYTES_MAX`] bytes to the node at this address, and dials it if
+    /// necessary. Returns false if the message was dropped at once.
+    fn gossip(&self, _to: SocketAddr, _message: Bytes) -> bool {
+        false
+    }
 
-    /// Returns when each linked peer last sent a packet of any kind, or a later time if its round
-    /// trip explains a pause. It is needed only if the links [carry no probes](Self::all_take_probes).
-    fn heard(&self) -> Vec<(NodeRun, Instant)>;
-
-    /// Sends gossip to a peer by its name, whichever other nodes advertise the same address. Returns
-    /// `None` if the links cannot do that, as by default. The message then goes to the peer's address.
-    fn gossip(&self, _to: &NodeRun, _message: &Bytes) -> Option<Handover> {
-        None
+    /// Like [`gossip`](Self::gossip), for a known peer. Links that can should find it by its name, because
+    /// other nodes may advertise the same address.
+    fn gossip_to(&self, peer: &NodeRun, message: Bytes) -> bool {
+        self.gossip(peer.addr, message)
     }
 
     /// Returns a future that ends when all gossip sent to a peer so far has arrived, or is lost with
-    /// the link. Returns `None` if the links cannot tell, as by default. Long answers may then fill a slow link.
-    fn gossip_delivery(&self, _to: &NodeRun) -> Option<Delivery> {
+    /// the link. Returns `None` if the links cannot tell. Long answers may then fill a slow link.
+    fn gossip_delivery(&self, _to: &NodeRun) -> Option<BoxFuture<'static, ()>> {
         None
     }
 
-    /// Returns whether these links carry probes. Otherwise the node gossips heartbeats in every
-    /// interval, and the methods about probes and round trips may do nothing.
-    fn all_take_probes(&self) -> bool {
-        false
-    }
+    /// Learns of a message that was rejected as a whole. Honest peers never send such a message, nor
+    /// forward content that makes another peer send one.
+    fn blame(&self, _sender: &NodeRun, _reason: &str) {}
 
     /// Returns whether each link connects a [`ChangeWriter`](crate::ChangeWriter) with a
     /// [`ChangeReader`](crate::ChangeReader) in both directions. Otherwise members travel by gossip.
@@ -73,12 +76,14 @@ pub trait Links: Debug + Send + Sync {
         None
     }
 
+    /// Returns how long the sink keeps a peer that is down.
+    fn hold(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Learns that a peer is down and held, before the view drops it.
-    fn held(&self, run: &NodeRun);
+    fn held(&self, _run: &NodeRun) {}
 
     /// Learns that a held peer is live again, before the view shows it.
-    fn returned(&self, run: &NodeRun);
+    fn returned(&self, _run: &NodeRun) {}
 }
-
-/// The future that [`Links::gossip_delivery`] returns.
-pub type Delivery<T = ()> = Pin<Box<dyn Future<Output = T> + Send + Sync>>;

@@ -1,6 +1,5 @@
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,16 +20,14 @@ use crate::changes::writer::ChangeWriter;
 use crate::config::Config;
 use crate::credentials::{Credentials, Keyring};
 use crate::error::{DescribeError, GossipError, JoinError, LeaveError, StartError, UpdateError};
-use crate::event::EventSink;
 use crate::gossip::Gossip;
 use crate::gossip::shared::{GossipShared, Written};
 use crate::limits::{Limit, ReachedLimit};
-use crate::links::Links;
 use crate::members::entry::MemberEntry;
 use crate::members::quota::MembershipQuota;
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
-use crate::pipe::Pipe;
+use crate::network::Network;
 use crate::stats::Stats;
 use crate::view::View;
 use crate::view::store::ViewStore;
@@ -68,74 +65,31 @@ struct Shared {
 }
 
 impl Membership {
-    /// Starts membership over a pipe. The view first contains only this node. The node finds peers
-    /// through the seeds, which may change at any time and need not be up yet.
+    /// Starts membership. The view first contains only this node.
     ///
     /// `local_run` identifies this node. Its incarnation must be greater than all earlier ones, or
     /// peers ignore it. Gossip of another cluster is rejected.
     ///
-    /// The node signs its records with `credentials`. Without them, peers accept nothing from it,
-    /// and it accepts nothing from them.
+    /// `lacking` names the optional features that this node lacks, each by one word. A peer
+    /// [knows them](crate::NodeSummary::lacks) as soon as it knows the node.
     ///
     /// `spawn` runs the background task, which ends with `token`.
     ///
     /// # Errors
     /// When the configuration is invalid, or the node cannot sign its records. Nothing is left running.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "each is another part of the node, and whoever starts one has them all at hand"
-    )]
     pub async fn start(
         config: Config,
         local_run: NodeRun,
         cluster: ClusterName,
-        credentials: Option<Credentials>,
-        pipe: Pipe,
-        seeds: watch::Receiver<Vec<SocketAddr>>,
-        events: EventSink,
-        spawn: impl FnOnce(Task),
-        token: CancellationToken,
-    ) -> Result<Self, StartError> {
-        let settings = (config, &[][..]);
-        Self::start_lacking(
-            settings,
-            local_run,
-            cluster,
-            credentials,
-            pipe,
-            seeds,
-            events,
-            spawn,
-            token,
-        )
-        .await
-    }
-
-    /// Like [`start`](Self::start), for a node that lacks some optional features, each named by one word.
-    /// A peer [knows them](crate::NodeSummary::lacks) as soon as it knows the node.
-    ///
-    /// # Errors
-    /// As [`start`](Self::start).
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "each is another part of the node, and whoever starts one has them all at hand"
-    )]
-    pub async fn start_lacking(
-        (config, lacking): (Config, &[&str]),
-        local_run: NodeRun,
-        cluster: ClusterName,
-        credentials: Option<Credentials>,
-        pipe: Pipe,
-        seeds: watch::Receiver<Vec<SocketAddr>>,
-        events: EventSink,
+        lacking: &[&str],
+        network: Network,
         spawn: impl FnOnce(Task),
         token: CancellationToken,
     ) -> Result<Self, StartError> {
         config.check()?;
-        let keyring = Keyring::new(credentials);
+        let seeds = network.seeds.clone();
         let room = Room::new(&config);
-        let mut gossip =
-            Gossip::start(config, local_run, cluster, keyring.clone(), pipe, events).await?;
+        let mut gossip = Gossip::start(config, local_run, cluster, network).await?;
         gossip.announce_lacking(lacking)?;
         #[expect(
             clippy::disallowed_methods,
@@ -146,7 +100,7 @@ impl Membership {
         let shared = Arc::new(Shared {
             views: Arc::clone(&gossip.views),
             gossip: Arc::clone(&gossip.shared),
-            keyring,
+            keyring: gossip.keyring.clone(),
             streams,
             room,
             departed: OnceCell::new(),
@@ -165,12 +119,6 @@ impl Membership {
             }
         }));
         Ok(Self { shared })
-    }
-
-    /// Connects membership with the node's links. Without them, only heartbeats are signs of life,
-    /// and no peer is held. Only the first call has an effect.
-    pub fn attach_links(&self, links: impl Links + 'static) {
-        let _ = self.shared.gossip.links.set(Box::new(links));
     }
 
     /// Returns the writer of this node's changes for a linked peer. `after` is the

@@ -4,7 +4,6 @@
 //! cluster, only if their summaries differ. Nothing here reads the clock or sends a message: the gossip
 //! task passes the time in, and sends what a [`Round`] returns.
 
-mod heartbeat_gossip;
 mod repair_schedule;
 #[cfg(test)]
 mod tests;
@@ -25,7 +24,6 @@ use crate::health::{Health, PROBES_MAX, Status};
 use crate::links::Links;
 use crate::peers::peer::{ObservedNode, Peer};
 use crate::peers::{DIAL_TIME, Observed, Peers};
-use crate::rounds::heartbeat_gossip::HeartbeatGossip;
 use crate::rounds::repair_schedule::RepairSchedule;
 use crate::stats::Pause;
 use crate::wire::heartbeat::HeartbeatSource;
@@ -39,14 +37,12 @@ pub(crate) struct Rounds {
     health: Health,
     /// The heartbeat of this node. `None` without credentials.
     heartbeat: Option<HeartbeatSource>,
-    heartbeat_gossip: HeartbeatGossip,
     rng: StdRng,
     repairs: RepairSchedule,
     /// The intervals since the last probe of the neighbour. A large cluster probes more rarely.
     ticks: u32,
     /// Counts from a random number, so that not all nodes look for the same peer.
     rejoins: usize,
-    started_at: Instant,
     pulled_at: Instant,
     /// When to read the gossip state next.
     pub(crate) pull_at: Option<Instant>,
@@ -72,7 +68,7 @@ pub(crate) enum Incoming {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outgoing {
     /// The digest with which an exchange of gossip begins.
-    Digest(Contact),
+    Digest(NodeRun),
     /// A probe that is dropped unless the peer has a link.
     Probe(NodeRun, Bytes),
     /// A probe for which the contact is dialled.
@@ -94,12 +90,10 @@ impl Rounds {
             interval: config.interval.get(),
             health: Health::new(config, local_run, now),
             heartbeat,
-            heartbeat_gossip: HeartbeatGossip::new(config),
             repairs: RepairSchedule::new(now),
             ticks: 0,
             rejoins: rng.random::<u16>().into(),
             rng,
-            started_at: now,
             pulled_at: now,
             pull_at: None,
             next_search: now,
@@ -124,8 +118,7 @@ impl Rounds {
 pub(crate) struct Round<'a> {
     pub(crate) rounds: &'a mut Rounds,
     pub(crate) peers: &'a mut Peers,
-    /// `None` unless the node has links that carry probes.
-    pub(crate) links: Option<&'a dyn Links>,
+    pub(crate) links: &'a dyn Links,
     /// The version of this node's state.
     pub(crate) version: u64,
     pub(crate) now: Instant,
@@ -137,21 +130,13 @@ impl Round<'_> {
     pub(crate) fn tick(&mut self) {
         self.review();
         let rounds = &mut *self.rounds;
-        let is_linked = |run| self.links.is_some_and(|links| links.is_linked(run));
-        let needs_heartbeats = self.links.is_none();
-        let mut partners = Vec::new();
-        if needs_heartbeats {
-            partners = HeartbeatGossip::partners(self.peers, &mut rounds.rng);
-        } else if self.now >= rounds.next_routine {
+        if self.now >= rounds.next_routine {
             rounds.next_routine = self.now + rounds.routine_pause;
-            partners = self.peers.book.sample_live(1, &mut rounds.rng);
+            let partner = self.peers.book.sample_live(1, &mut rounds.rng).pop();
+            self.outgoing.extend(partner.map(Outgoing::Digest));
         }
-        let digests = partners.into_iter().map(|run| Outgoing::Digest(run.into()));
-        self.outgoing.extend(digests);
-        if needs_heartbeats
-            || self.peers.needs_observing(self.now)
-            || self.peers.lost().any(|peer| is_linked(&peer.run))
-        {
+        let is_linked = |peer: &Peer| self.links.is_linked(&peer.run);
+        if self.peers.needs_observing(self.now) || self.peers.lost().any(is_linked) {
             rounds.request_pull();
         }
         let seeds = self.peers.book.seeds_if_alone(&mut rounds.rng);
@@ -169,19 +154,18 @@ impl Round<'_> {
         };
         if self.peers.lost().any(is_overdue) && self.rounds.repairs.compare(false, self.now) {
             let partner = self.peers.book.sample_live(1, &mut self.rounds.rng).pop();
-            self.outgoing
-                .extend(partner.map(|run| Outgoing::Digest(run.into())));
+            self.outgoing.extend(partner.map(Outgoing::Digest));
         }
     }
 
-    /// Reads the states of some `nodes`, and when peers were last `heard`.
-    pub(crate) fn observe(
-        &mut self,
-        nodes: Vec<ObservedNode>,
-        heard: &[(NodeRun, Instant)],
-    ) -> Observed {
-        self.find_running(&nodes, heard);
+    /// Reads the states of some `nodes`. Those that have a link come up.
+    pub(crate) fn observe(&mut self, nodes: Vec<ObservedNode>) -> Observed {
         let rounds = &mut *self.rounds;
+        for ObservedNode { run, .. } in &nodes {
+            if !self.peers.is_shown(run) && self.links.is_linked(run) {
+                rounds.health.reached(run, self.now);
+            }
+        }
         let is_live = |run: &NodeRun| rounds.health.status(run) != Status::Down;
         let live_before = self.peers.summary().nodes;
         let names: Vec<_> = nodes.iter().map(|node| node.run.node.clone()).collect();
@@ -229,21 +213,9 @@ impl Round<'_> {
     /// Lets `Health` judge the peers, and sends the probes that it asks for.
     fn review(&mut self) {
         let rounds = &mut *self.rounds;
-        let unanswered = self
-            .links
-            .map(|links| BTreeMap::from_iter(links.unanswered()));
-        let owed_since = |run: &NodeRun| {
-            let asked_at = match &unanswered {
-                Some(unanswered) => *unanswered.get(&run.node)?,
-                // A bare pipe acknowledges nothing, so its peers owe heartbeats all the time.
-                None => rounds.started_at,
-            };
-            Some(asked_at).max(rounds.heartbeat_gossip.silent_from(run))
-        };
-        let round_trip = |run: &NodeRun| {
-            self.links
-                .map_or(Duration::ZERO, |links| links.round_trip(&run.node))
-        };
+        let unanswered = BTreeMap::from_iter(self.links.unanswered());
+        let owed_since = |run: &NodeRun| unanswered.get(&run.node).copied();
+        let round_trip = |run: &NodeRun| self.links.round_trip(&run.node);
         let review = rounds.health.review(owed_since, round_trip, self.now);
         for run in &review.down {
             self.peers.touch(&run.node);
@@ -251,9 +223,6 @@ impl Round<'_> {
         }
         if !review.probes.is_empty() {
             rounds.repairs.unsettle(self.now);
-        }
-        if self.links.is_none() {
-            return self.knock(review.probes.into_iter().map(|(suspect, _)| suspect));
         }
         rounds.ticks += 1;
         if f64::from(rounds.ticks + 1) > rounds.health.tolerance.scale() {
@@ -274,24 +243,6 @@ impl Round<'_> {
                 self.probe_through(&witness.node, &suspect.node, false);
             }
             self.probe([suspect], Vec::new());
-        }
-    }
-
-    /// Tells `Health` which of the nodes outside the view are running.
-    fn find_running(&mut self, nodes: &[ObservedNode], heard: &[(NodeRun, Instant)]) {
-        let heartbeats = &mut self.rounds.heartbeat_gossip;
-        if self.links.is_none() {
-            heartbeats.observe(nodes, self.now);
-            heard
-                .iter()
-                .for_each(|(run, at)| heartbeats.heard(run, *at));
-        }
-        for node in nodes.iter().filter(|node| !self.peers.is_shown(&node.run)) {
-            if self.links.is_some_and(|links| links.is_linked(&node.run))
-                || heartbeats.shows_life(&node.run, self.now)
-            {
-                self.rounds.health.reached(&node.run, self.now);
-            }
         }
     }
 
@@ -325,8 +276,7 @@ impl Round<'_> {
 
     /// Notes if a peer that is running has had no link for longer than a dial takes.
     fn check_link(&mut self, run: &NodeRun) {
-        let is_linked = self.links.is_some_and(|links| links.is_linked(run));
-        if !is_linked && self.peers.record_unlinked(run, self.now) {
+        if !self.links.is_linked(run) && self.peers.record_unlinked(run, self.now) {
             self.rounds.has_unlinked_peer = true;
             self.rounds.request_pull();
         }
@@ -342,8 +292,8 @@ impl Round<'_> {
         let mut partners = self.peers.book.sample_live(1, &mut self.rounds.rng);
         partners.retain(|run| run.node != from.node);
         partners.push(from.clone());
-        let digests = partners.into_iter().map(|run| Outgoing::Digest(run.into()));
-        self.outgoing.extend(digests);
+        self.outgoing
+            .extend(partners.into_iter().map(Outgoing::Digest));
         if theirs.nodes < ours.nodes {
             // A node that few peers reach may be nobody's neighbour, and would not notice what it lacks.
             self.probe([from], Vec::new());
@@ -386,13 +336,11 @@ impl Round<'_> {
         self.outgoing.extend(probes);
     }
 
-    /// Makes these contacts hear from this node. On a bare pipe, only a digest gets an answer.
+    /// Makes these contacts hear from this node.
     fn knock(&mut self, contacts: impl IntoIterator<Item: Into<Contact>>) {
         for contact in contacts.into_iter().map(Into::into) {
-            self.outgoing.push(match self.links {
-                Some(_) => Outgoing::Knock(contact, self.probe_message(Vec::new())),
-                None => Outgoing::Digest(contact),
-            });
+            let probe = self.probe_message(Vec::new());
+            self.outgoing.push(Outgoing::Knock(contact, probe));
         }
     }
 

@@ -11,15 +11,15 @@ use crate::fault::{Fault, Faults};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Gossip messages that the pipe accepted.
+    /// Gossip messages that the links accepted.
     pub messages_out: u64,
-    /// Bytes of gossip messages that the pipe accepted.
+    /// Bytes of gossip messages that the links accepted.
     pub bytes_out: u64,
-    /// Gossip messages received from the pipe.
+    /// Gossip messages received from peers.
     pub messages_in: u64,
-    /// Bytes of gossip messages received from the pipe.
+    /// Bytes of gossip messages received from peers.
     pub bytes_in: u64,
-    /// Gossip messages that the pipe dropped at once.
+    /// Gossip messages that the links dropped at once.
     pub messages_dropped: u64,
     /// Faults in gossip messages from peers. The message, or the faulty part of it, was dropped.
     pub faults: Faults,

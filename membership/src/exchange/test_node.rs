@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::credentials::{Credentials, Keyring};
 use crate::exchange::{Exchange, Received};
 use crate::fault::{Fault, Faults};
-use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::links::GOSSIP_BYTES_MAX;
 use crate::record_signer::RecordSigner;
 use crate::stats::Counters;
 use crate::wire::name_range::NameRange;
@@ -142,7 +142,7 @@ impl TestNode {
     }
 }
 
-/// Panics unless a message fits into the pipe, and chitchat reads its delta if it is an Ack without a range.
+/// Panics unless a message is short enough for the links, and chitchat reads its delta if it is an Ack without a range.
 fn check_sent(message: &[u8]) {
     assert!(message.len() <= GOSSIP_BYTES_MAX);
     if let Some(mut bytes) = message.strip_prefix(&[0x53, 0xb0, 0, 2]) {

@@ -3,7 +3,6 @@
 //! It reads every message that arrives, and hands the probes on. It never changes the view.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -18,9 +17,8 @@ use crate::engine::state::State;
 use crate::exchange::Exchange;
 use crate::gossip::departure::Departure;
 use crate::gossip::port::Port;
-use crate::gossip::shared::GossipShared;
+use crate::links::Links;
 use crate::peers::Peers;
-use crate::pipe::Pipe;
 use crate::rounds::Incoming;
 use crate::wire::heartbeat::HeartbeatCheck;
 use crate::wire::indirect_probe::IndirectProbe;
@@ -32,7 +30,6 @@ use crate::wire::refusal::Refusal;
 pub(super) struct Messenger {
     pub(super) port: Port,
     pub(super) exchange: Exchange,
-    shared: Arc<GossipShared>,
     eager_peers_max: usize,
     /// The version of this node's state that peers have been sent.
     sent_version: u64,
@@ -53,17 +50,11 @@ pub(super) enum Followup {
 }
 
 impl Messenger {
-    pub(super) fn new(
-        config: &Config,
-        exchange: Exchange,
-        pipe: Pipe,
-        shared: Arc<GossipShared>,
-    ) -> Self {
+    pub(super) fn new(config: &Config, exchange: Exchange, port: Port) -> Self {
         let stranger_pause = config.interval.get() / STRANGERS_AT_ONCE;
         Self {
-            port: Port::new(pipe, Arc::clone(&shared)),
+            port,
             exchange,
-            shared,
             eager_peers_max: config.eager_peers_max.get(),
             sent_version: 0,
             strangers: TokenBucket::new(STRANGERS_AT_ONCE, stranger_pause, Instant::now()),
@@ -99,7 +90,8 @@ impl Messenger {
                 HeartbeatCheck::New | HeartbeatCheck::Old => Incoming::Indirect(probe),
             }
         } else if let Some(refusal) = Refusal::read(bytes) {
-            self.shared.limits.refused_by(refusal?.limit(), &from.node);
+            let limits = &self.port.shared.limits;
+            limits.refused_by(refusal?.limit(), &from.node);
             return Ok(Followup::Nothing);
         } else {
             return self.read_gossip(from, bytes, peers, now).await;
@@ -112,9 +104,9 @@ impl Messenger {
 
     /// Reports that this node has no room for something of a peer, and tells the peer if it is linked.
     pub(super) fn refuse(&self, peer: &NodeRun, refusal: Refusal) {
-        self.shared.limits.reach(refusal.limit(), Some(&peer.node));
-        let links = self.shared.probing_links();
-        if links.is_none_or(|links| links.is_linked(peer)) {
+        let limits = &self.port.shared.limits;
+        limits.reach(refusal.limit(), Some(&peer.node));
+        if self.port.links.is_linked(peer) {
             self.port.send(&peer.clone().into(), refusal.write());
         }
     }
@@ -148,7 +140,7 @@ impl Messenger {
         let version = self.local().version();
         let sent = std::mem::replace(&mut self.sent_version, version);
         if version > sent {
-            self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
+            self.port.shared.counters.eager_rounds.fetch_add(1, Relaxed);
             let live = peers
                 .book
                 .sample_live(self.eager_peers_max, &mut rand::rng());
@@ -169,7 +161,7 @@ impl Messenger {
         let Some(departure) = &mut self.departure else {
             return;
         };
-        let remaining = departure.remaining(|run| is_running(peers, &self.shared, run));
+        let remaining = departure.remaining(|run| is_running(peers, &*self.port.links, run));
         let local = self.exchange.engine.local();
         let update = local.update(0).or_else(|| local.update(self.sent_version));
         let own_name = NameRange::only(&local.run.node);
@@ -203,7 +195,7 @@ impl Messenger {
     /// Returns whether to begin an exchange with an unknown node that has sent a probe.
     fn may_ask(&mut self, from: &NodeRun, probe: &Incoming, now: Instant) -> bool {
         // The probes that have waited for a dial arrive at once, and each answer would have the whole state.
-        let heard_at = self.shared.heard_at(from);
+        let heard_at = self.port.shared.heard_at(from);
         let is_burst = heard_at.is_some_and(|at| now < at + self.stranger_pause);
         // No other node can tell of one that is alone.
         let is_alone = matches!(probe, Incoming::Direct(probe) if probe.summary.nodes == 1);
@@ -217,11 +209,9 @@ impl Messenger {
         peers: &Peers,
         now: Instant,
     ) -> Result<Followup, MessageError> {
-        if let Some(links) = self.shared.probing_links() {
-            self.exchange.guard.check_links(|run| links.is_linked(run));
-        }
-        let shared = &*self.shared;
-        let is_running = |run: &NodeRun| is_running(peers, shared, run);
+        let links = &*self.port.links;
+        self.exchange.guard.check_links(|run| links.is_linked(run));
+        let is_running = |run: &NodeRun| is_running(peers, links, run);
         let had_caught_up = self.exchange.has_caught_up;
         let received = self.exchange.receive(from, bytes, &is_running, now).await?;
         self.port.note(from, received.dropped, now);
@@ -256,9 +246,8 @@ impl Messenger {
 }
 
 /// Whether a peer is live, or has a link and is about to be.
-fn is_running(peers: &Peers, shared: &GossipShared, run: &NodeRun) -> bool {
-    let is_linked = || shared.links().is_some_and(|links| links.is_linked(run));
-    peers.is_shown(run) || !peers.has_ended(run) && is_linked()
+fn is_running(peers: &Peers, links: &dyn Links, run: &NodeRun) -> bool {
+    peers.is_shown(run) || !peers.has_ended(run) && links.is_linked(run)
 }
 
 /// The unknown nodes with which this node may begin an exchange in each interval.

@@ -1,4 +1,4 @@
-//! The gossip task's end of the pipe. It counts all messages, and reports the faulty ones.
+//! The gossip task's end of the links. It counts all messages, and reports the faulty ones.
 
 use std::error::Error;
 use std::future::pending;
@@ -7,6 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_core::stream::BoxStream;
+use futures_util::StreamExt;
+use futures_util::stream::Fuse;
 use itertools::Itertools;
 use tidings_identity::NodeRun;
 use tokio::time::Instant;
@@ -17,12 +20,13 @@ use crate::exchange::Answer;
 use crate::fault::Fault;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::transfers::Transfers;
-use crate::pipe::{Handover, Pipe};
+use crate::links::Links;
 use crate::wire::message_error::MessageError;
 
 pub(super) struct Port {
-    pipe: Pipe,
-    shared: Arc<GossipShared>,
+    pub(super) links: Arc<dyn Links>,
+    inbound: Fuse<BoxStream<'static, (NodeRun, Bytes)>>,
+    pub(super) shared: Arc<GossipShared>,
     transfers: Transfers,
     warned_at: Option<Instant>,
 }
@@ -34,21 +38,26 @@ pub(super) enum Arrival {
 }
 
 impl Port {
-    pub(super) fn new(pipe: Pipe, shared: Arc<GossipShared>) -> Self {
+    pub(super) fn new(
+        links: Arc<dyn Links>,
+        inbound: BoxStream<'static, (NodeRun, Bytes)>,
+        shared: Arc<GossipShared>,
+    ) -> Self {
         Self {
-            pipe,
+            links,
+            inbound: inbound.fuse(),
             shared,
             transfers: Transfers::default(),
             warned_at: None,
         }
     }
 
-    /// Cancel-safe. Pends forever once the pipe is closed.
+    /// Cancel-safe. Pends forever once no more messages arrive.
     pub(super) async fn next(&mut self) -> Arrival {
         let arrived = tokio::select! {
             biased;
             Some(peer) = self.transfers.next_unanswered() => return Arrival::Unanswered(peer),
-            arrived = self.pipe.inbound.recv() => arrived,
+            arrived = self.inbound.next() => arrived,
         };
         let Some((from, bytes)) = arrived else {
             return pending().await;
@@ -59,21 +68,15 @@ impl Port {
         Arrival::Message(from, bytes)
     }
 
-    /// Sends a message, by name if the links can do that. The contact is dialled if necessary.
+    /// Sends a message. The contact is dialled if necessary.
     pub(super) fn send(&self, to: &Contact, message: impl Into<Bytes>) {
         let message = message.into();
         let bytes = message.len();
-        let handover = match to {
-            Contact::Address(addr) => (self.pipe.outbound)(*addr, message),
-            Contact::Peer(run) => {
-                let by_name = self
-                    .shared
-                    .links()
-                    .and_then(|links| links.gossip(run, &message));
-                by_name.unwrap_or_else(|| (self.pipe.outbound)(run.addr, message))
-            }
+        let is_sent = match to {
+            Contact::Address(addr) => self.links.gossip(*addr, message),
+            Contact::Peer(run) => self.links.gossip_to(run, message),
         };
-        self.count(bytes, handover);
+        self.count(bytes, is_sent);
     }
 
     /// Sends a SynAck or an Ack, unless it is long and another long one is on its way to this peer.
@@ -86,25 +89,23 @@ impl Port {
             return;
         }
         self.send(&to.clone().into(), answer.message);
-        let links = self.shared.links().filter(|_| is_long);
-        if let Some(delivery) = links.and_then(|links| links.gossip_delivery(to)) {
+        if is_long && let Some(delivery) = self.links.gossip_delivery(to) {
             self.transfers.begin(to.clone(), delivery);
         }
     }
 
     /// Sends a probe, which is dropped unless the peer has a link.
     pub(super) fn probe(&self, to: &NodeRun, probe: Bytes) {
-        if let Some(links) = self.shared.probing_links() {
-            self.count(probe.len(), Handover::Sent);
-            links.probe(to, probe);
-        }
+        self.count(probe.len(), true);
+        self.links.probe(to, probe);
     }
 
     /// Blames the sender of a rejected message, because no honest node sends or forwards one.
     pub(super) fn reject(&self, from: &NodeRun, error: &MessageError) {
         self.shared.counters.add_faults(error.fault(), 1);
         let mut causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
-        (self.pipe.blame)(from, format!("bad gossip: {}", causes.join(": ")));
+        self.links
+            .blame(from, &format!("bad gossip: {}", causes.join(": ")));
     }
 
     /// Counts the dropped parts of a message. The sender is not blamed, because it may have them from others.
@@ -122,9 +123,9 @@ impl Port {
         }
     }
 
-    fn count(&self, bytes: usize, handover: Handover) {
+    fn count(&self, bytes: usize, is_sent: bool) {
         let counters = &self.shared.counters;
-        if handover == Handover::Dropped {
+        if !is_sent {
             counters.messages_dropped.fetch_add(1, Relaxed);
         } else {
             counters.messages_out.fetch_add(1, Relaxed);

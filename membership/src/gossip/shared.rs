@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -9,7 +8,6 @@ use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::Instant;
 
 use crate::limits::ReachedLimits;
-use crate::links::Links;
 use crate::stats::Counters;
 
 /// State that the gossip task shares with the handles of a membership.
@@ -17,8 +15,6 @@ use crate::stats::Counters;
 pub(crate) struct GossipShared {
     pub(crate) counters: Counters,
     pub(crate) limits: ReachedLimits,
-    /// Not set on a node without links.
-    pub(crate) links: OnceLock<Box<dyn Links>>,
     /// The version of this node's gossip state.
     pub(crate) version: AtomicU64,
     /// The last complete checkpoint of this node, unless it was dropped.
@@ -46,19 +42,6 @@ pub(crate) struct Written {
 }
 
 impl GossipShared {
-    pub(super) fn links(&self) -> Option<&dyn Links> {
-        self.links.get().map(Box::as_ref)
-    }
-
-    /// Returns the links if they carry probes.
-    pub(super) fn probing_links(&self) -> Option<&dyn Links> {
-        self.links().filter(|links| links.all_take_probes())
-    }
-
-    pub(super) fn has_change_streams(&self) -> bool {
-        self.links().is_some_and(Links::carry_changes)
-    }
-
     /// Records a message that came directly from this incarnation of a peer. Returns whether it is
     /// the first one.
     pub(super) fn set_heard(&self, from: &NodeRun, now: Instant) -> bool {

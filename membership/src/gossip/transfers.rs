@@ -1,10 +1,9 @@
 use std::collections::BTreeMap;
 
+use futures_core::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tidings_identity::NodeRun;
-
-use crate::links::Delivery;
 
 /// Lets only one long answer at a time travel to each peer.
 ///
@@ -14,11 +13,11 @@ use crate::links::Delivery;
 pub(super) struct Transfers {
     /// The peers to which an answer is on its way, and whether another has been withheld meanwhile.
     has_withheld: BTreeMap<NodeRun, bool>,
-    deliveries: FuturesUnordered<Delivery<NodeRun>>,
+    deliveries: FuturesUnordered<BoxFuture<'static, NodeRun>>,
 }
 
 impl Transfers {
-    pub(super) fn begin(&mut self, to: NodeRun, delivery: Delivery) {
+    pub(super) fn begin(&mut self, to: NodeRun, delivery: BoxFuture<'static, ()>) {
         self.has_withheld.insert(to.clone(), false);
         self.deliveries.push(Box::pin(delivery.map(|()| to)));
     }

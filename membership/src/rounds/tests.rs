@@ -20,14 +20,6 @@ struct Cluster {
 struct FixedLinks(BTreeMap<NodeId, Instant>);
 
 impl Links for FixedLinks {
-    fn hold(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn heard(&self) -> Vec<(NodeRun, Instant)> {
-        Vec::new()
-    }
-
     fn unanswered(&self) -> Vec<(NodeId, Instant)> {
         self.0.clone().into_iter().collect()
     }
@@ -35,10 +27,6 @@ impl Links for FixedLinks {
     fn is_linked(&self, run: &NodeRun) -> bool {
         !self.0.contains_key(&run.node)
     }
-
-    fn held(&self, _: &NodeRun) {}
-
-    fn returned(&self, _: &NodeRun) {}
 }
 
 const NODES: std::ops::RangeInclusive<u8> = 1..=5;
@@ -99,14 +87,14 @@ impl Cluster {
         let mut round = Round {
             rounds,
             peers,
-            links: Some(links),
+            links,
             version: 1,
             now,
             outgoing: Vec::new(),
         };
         work(&mut round);
         if round.rounds.pull_at.is_some() {
-            round.observe(states, &[]);
+            round.observe(states);
         }
         for message in round.outgoing {
             if let Outgoing::Probe(to, bytes) = &message {

@@ -16,25 +16,14 @@ use crate::view::watch_filter::WatchFilter;
 /// do other work between items, and memory never holds more events than one part has.
 ///
 /// ```
+/// # use tidings_identity::NodeRun;
+/// # use tidings_membership::*;
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # use tidings_identity::{ClusterName, NodeRun};
-/// # use std::sync::Arc;
-/// # use tidings_membership::*;
-/// # use tokio::sync::{mpsc, watch};
-/// # use tokio_util::{sync::CancellationToken, task::TaskTracker};
 /// # let local_run = NodeRun::new("n1".parse()?, 1.into(), "10.0.0.1:7946".parse()?);
-/// # let (_inbound, inbound) = mpsc::channel(1);
-/// # let pipe = Pipe {
-/// #     outbound: Arc::new(|_, _| Handover::Dropped),
-/// #     inbound: Box::new(inbound),
-/// #     blame: Box::new(|_, _| ()),
-/// # };
-/// # let (_seeds, seeds) = watch::channel(Vec::new());
-/// # let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
 /// # let membership = Membership::start(
-/// #     Config::default(), local_run, ClusterName::default(), None, pipe, seeds, Box::new(|_| ()),
-/// #     |task| { tasks.spawn(task); }, token,
+/// #     Config::default(), local_run, Default::default(), &[], Network::default(),
+/// #     |task| drop(tokio::spawn(task)), Default::default(),
 /// # ).await?;
 /// membership.join(&Scope::default(), &"kb.updates".parse()?, MemberIds::default().next(0), None)?;
 /// membership.join(&Scope::default(), &"weather".parse()?, MemberIds::default().next(0), None)?;

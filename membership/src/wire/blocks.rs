@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use zstd::bulk::Decompressor;
 use zstd::zstd_safe::{find_frame_compressed_size, get_frame_content_size};
 
-use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::links::GOSSIP_BYTES_MAX;
 use crate::wire::message_error::MessageError;
 use crate::wire::reader::Reader;
 

@@ -14,7 +14,7 @@ use tidings_identity::NodeRun;
 
 use chitchat::Serializable;
 
-use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::links::GOSSIP_BYTES_MAX;
 use crate::wire::blocks::{self, BLOCKS_MAX, Packer};
 use crate::wire::heartbeat::Heartbeat;
 use crate::wire::keys::KeyKind;

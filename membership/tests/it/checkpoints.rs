@@ -1,6 +1,7 @@
 //! Gossip carries the members even when there are change streams, and does so within a small
 //! budget.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use tidings_identity::{NodeId, NodeRun};
 use tidings_membership::{Limit, Links, MemberId, Metadata, Profile, Scope};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::switchboard::{Node, Switchboard, contents, number, pattern, setup, until};
+use crate::switchboard::{Node, Setup, Switchboard, contents, number, pattern, setup, until};
 
 #[tokio::test(start_paused = true)]
 async fn quiet_node_publishes_its_members_within_seconds_although_no_peer_needs_them() {
@@ -138,8 +139,7 @@ async fn checkpoint_does_not_bypass_the_limit_on_the_memberships_of_peers() {
 
     let mut full = setup(1);
     full.config.peer_memberships_bytes_max = Count::of::<1_000>();
-    nodes.push(Node::start_with(&board, full, &[0]).await);
-    link_last(&board, &nodes, |_, _| true);
+    add_node_with(&board, &mut nodes, full, |_, _| true).await;
     sleep(SOON).await;
     assert_eq!(nodes[0].live(), ["n0", "n1"]);
     assert_eq!(nodes[1].live(), ["n1"]);
@@ -193,19 +193,24 @@ async fn cluster(count: usize, are_linked: Topology) -> Vec<Node> {
 }
 
 async fn add_node(board: &Switchboard, nodes: &mut Vec<Node>, are_linked: Topology) {
-    nodes.push(Node::start(board, nodes.len(), &[0, 1]).await);
-    link_last(board, nodes, are_linked);
+    add_node_with(board, nodes, setup(nodes.len()), are_linked).await;
 }
 
-/// Gives the last node its links, with a change stream in each direction.
-fn link_last(board: &Switchboard, nodes: &[Node], are_linked: Topology) {
-    let last = nodes.len() - 1;
-    nodes[last].membership.attach_links(StreamLinks {
+/// Starts a node whose links have a change stream in each direction.
+async fn add_node_with(
+    board: &Switchboard,
+    nodes: &mut Vec<Node>,
+    node: Setup,
+    are_linked: Topology,
+) {
+    let last = nodes.len();
+    let links = StreamLinks {
         board: board.clone(),
         local: last,
         are_linked,
         since: Instant::now(),
-    });
+    };
+    nodes.push(Node::start_on(board, node, &[0, 1], links).await);
     let peers = (0..last).filter(|peer| are_linked(*peer, last));
     for (from, to) in peers.flat_map(|peer| [(peer, last), (last, peer)]) {
         let opening = nodes[to].membership.change_reader(setup(from).run);
@@ -230,18 +235,12 @@ struct StreamLinks {
     since: Instant,
 }
 
-impl std::fmt::Debug for StreamLinks {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.local.fmt(f)
-    }
-}
-
 impl Links for StreamLinks {
-    fn carry_changes(&self) -> bool {
-        true
+    fn gossip(&self, to: SocketAddr, message: Bytes) -> bool {
+        self.board.links(setup(self.local).run).gossip(to, message)
     }
 
-    fn all_take_probes(&self) -> bool {
+    fn carry_changes(&self) -> bool {
         true
     }
 
@@ -257,18 +256,6 @@ impl Links for StreamLinks {
         let unlinked = (0..3).filter(|peer| !(self.are_linked)(self.local, *peer));
         unlinked.map(|n| (setup(n).run.node, self.since)).collect()
     }
-
-    fn hold(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn heard(&self) -> Vec<(NodeRun, Instant)> {
-        Vec::new()
-    }
-
-    fn held(&self, _: &NodeRun) {}
-
-    fn returned(&self, _: &NodeRun) {}
 }
 
 const SOON: Duration = Duration::from_secs(5);

@@ -44,7 +44,7 @@ async fn a_change_is_one_message_to_each_peer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_nothing_changes_a_round_of_gossip_is_two_messages() {
+async fn while_nothing_changes_a_round_of_gossip_is_one_probe() {
     let board = Switchboard::default();
     let nodes = cluster(&board, 2).await;
     sleep(Duration::from_secs(1)).await;
@@ -56,7 +56,7 @@ async fn while_nothing_changes_a_round_of_gossip_is_two_messages() {
     sleep(Duration::from_secs(10)).await;
     // Each node starts a round every 250 ms.
     let messages = sent() - before;
-    assert!((150..170).contains(&messages), "{messages}");
+    assert!((75..85).contains(&messages), "{messages}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,12 +6,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::switchboard::{Node, Switchboard, addr, cluster, contents, members, setup, until};
-use tidings_membership::{Event, Fault, Handover};
+use tidings_membership::{Event, Fault};
 use tokio::time::{Instant, sleep, timeout};
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_node_is_out_of_every_view_in_about_two_seconds() {
-    // With more nodes, each round has random partners, and the last heartbeat takes a random time to spread.
     for count in [2, 4] {
         let board = Switchboard::default();
         let mut nodes = cluster(&board, count).await;
@@ -61,31 +60,17 @@ async fn departing_keeps_to_its_deadline_when_nobody_answers() {
 
 #[tokio::test(start_paused = true)]
 async fn departure_that_was_not_sent_does_not_count_as_sent() {
-    for lost in [Handover::Waiting, Handover::Dropped] {
-        let board = Switchboard::default();
-        let nodes = cluster(&board, 3).await;
-        // For one second, no link is up from the first node to the last.
-        let up_at = Instant::now() + Duration::from_secs(1);
-        board.hand_over(move |from, to| match (from, to) {
-            (0, 2) if Instant::now() < up_at => lost,
-            _ => Handover::Sent,
-        });
-        let dropped = nodes[0].membership.stats().messages_dropped;
-        nodes[0].membership.depart(SOON).await;
-        let now = Instant::now();
-        assert!(now >= up_at, "{lost:?}: believed said");
-        assert!(
-            now < up_at + Duration::from_millis(300),
-            "{lost:?}: said late"
-        );
-        let dropped = nodes[0].membership.stats().messages_dropped - dropped;
-        assert_eq!(
-            dropped > 0,
-            lost == Handover::Dropped,
-            "{lost:?}: {dropped}"
-        );
-        until("it is gone", SOON, || nodes[2].live().len() == 2).await;
-    }
+    let board = Switchboard::default();
+    let nodes = cluster(&board, 3).await;
+    // For one second, the first node cannot send to the last.
+    let up_at = Instant::now() + Duration::from_secs(1);
+    board.accept(move |from, to| (from, to) != (0, 2) || Instant::now() >= up_at);
+    nodes[0].membership.depart(SOON).await;
+    let now = Instant::now();
+    assert!(now >= up_at, "it counts as sent");
+    assert!(now < up_at + Duration::from_millis(300), "it is sent late");
+    assert!(nodes[0].membership.stats().messages_dropped > 0);
+    until("it is gone", SOON, || nodes[2].live().len() == 2).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -206,7 +191,7 @@ async fn failed_gossip_is_reported_and_reads_continue() {
     let member = node.join("a");
     let failed = || timeout(SOON, node.membership.failed());
     assert!(failed().await.is_err());
-    board.hand_over(|_, _| panic!("nobody takes gossip any more"));
+    board.accept(|_, _| panic!("nobody takes gossip any more"));
     assert!(failed().await.is_ok(), "what sends it has ended");
     assert_eq!(members(&node.view(), "a"), [member]);
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::switchboard::{Node, Setup, Switchboard, cluster, members, setup, until};
+use crate::switchboard::{Node, Setup, Switchboard, cluster, members, routine_pause, setup, until};
 use tidings_identity::NodeRun;
 
 /// Far less than the 250 ms between two rounds of gossip. The network delivers in 1 ms.
@@ -25,7 +25,8 @@ async fn a_joining_node_and_all_others_know_each_other_at_once() {
     nodes.push(Node::start(&board, 10, &[4]).await);
     let took = met(&nodes).await;
     assert!(took < AT_ONCE, "{took:?}");
-    assert_eq!(members(&nodes[10].view(), "a"), [member]);
+    let has_member = || members(&nodes[10].view(), "a") == [member];
+    until("it has the member", AT_ONCE - took, has_member).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -34,7 +35,7 @@ async fn a_node_that_its_seed_has_only_greeted_does_not_claim_to_show_all_nodes(
     let _nodes = cluster(&board, 3).await;
     // The seed gets the new node's state, but not the question that follows it.
     let sent = AtomicUsize::new(0);
-    board.cut(move |from, to| {
+    board.accept(move |from, to| {
         from != 3 && to != 3 || from == 0 || to == 0 && sent.fetch_add(1, Relaxed) == 0
     });
     let node = Node::start(&board, 3, &[0]).await;
@@ -42,9 +43,9 @@ async fn a_node_that_its_seed_has_only_greeted_does_not_claim_to_show_all_nodes(
     assert_eq!(node.view().nodes().len(), 2);
     assert!(!node.view().shows_all_nodes());
 
-    board.heal();
+    board.accept(|_, _| true);
     let shows_all = || node.view().shows_all_nodes();
-    until("all are shown", Duration::from_secs(5), shows_all).await;
+    until("all are shown", routine_pause(), shows_all).await;
     assert_eq!(node.live().len(), 4);
 }
 

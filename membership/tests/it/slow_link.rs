@@ -1,15 +1,17 @@
 //! A node behind a slow link learns large states in a few times the time that they take to cross it.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidings_identity::NodeRun;
-use tidings_membership::{Delivery, Handover, Links};
+use tidings_membership::Links;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
 use crate::switchboard::{Node, Switchboard, setup, until};
@@ -46,10 +48,9 @@ async fn exchange_of_several_pages_ends_although_confirmations_come_late() {
     let board = Switchboard::default();
     let (mut nodes, mut readers) = (Vec::new(), Vec::new());
     for n in 0..2 {
-        let node = Node::start(&board, n, &[]).await;
         let direction = Arc::new(Semaphore::new(1));
-        node.membership
-            .attach_links(SlowLinks::new(&board, n, direction));
+        let links = SlowLinks::new(&board, n, direction);
+        let node = Node::start_on(&board, setup(n), &[], links).await;
         // A digest lists the linked peers. With these names, it has three pages.
         for peer in 2..300 {
             let mut run = setup(peer).run;
@@ -77,10 +78,10 @@ async fn join_slowly(peers: usize, topics: usize) -> Vec<Node> {
     let mut nodes = Vec::new();
     for n in (1..=peers).chain([0]) {
         sleep(Duration::from_secs(2)).await;
-        let node = Node::start(&board, n, &[]).await;
+
         let direction = directions[n.min(1)].clone();
-        node.membership
-            .attach_links(SlowLinks::new(&board, n, direction));
+        let links = SlowLinks::new(&board, n, direction);
+        let node = Node::start_on(&board, setup(n), &[], links).await;
         // Once buckets have been rewritten, a state is complete only with its last message.
         for half in 0..2 {
             node.join_random(topics / 2, 2 * n as u64 + half);
@@ -149,19 +150,17 @@ impl SlowLinks {
     }
 }
 
-impl std::fmt::Debug for SlowLinks {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.local.fmt(f)
-    }
-}
-
 impl Links for SlowLinks {
-    fn gossip(&self, to: &NodeRun, message: &Bytes) -> Option<Handover> {
-        self.send(to, Queued::Gossip(message.clone()));
-        Some(Handover::Sent)
+    fn gossip(&self, to: SocketAddr, message: Bytes) -> bool {
+        self.board.links(self.local.clone()).gossip(to, message)
     }
 
-    fn gossip_delivery(&self, to: &NodeRun) -> Option<Delivery> {
+    fn gossip_to(&self, to: &NodeRun, message: Bytes) -> bool {
+        self.send(to, Queued::Gossip(message));
+        true
+    }
+
+    fn gossip_delivery(&self, to: &NodeRun) -> Option<BoxFuture<'static, ()>> {
         let (confirm, confirmed) = oneshot::channel();
         self.send(to, Queued::Confirmation(confirm));
         Some(Box::pin(async {
@@ -174,25 +173,9 @@ impl Links for SlowLinks {
         self.send(to, Queued::Gossip(message));
     }
 
-    fn all_take_probes(&self) -> bool {
-        true
-    }
-
     fn is_linked(&self, _: &NodeRun) -> bool {
         true
     }
-
-    fn hold(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn heard(&self) -> Vec<(NodeRun, Instant)> {
-        Vec::new()
-    }
-
-    fn held(&self, _: &NodeRun) {}
-
-    fn returned(&self, _: &NodeRun) {}
 }
 
 const BYTE_TIME: Duration = Duration::from_micros(16);

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tidings_identity::{Authority, ClusterName, Identity, NodeId, NodeRun, Revocations, Validity};
 use tidings_membership::{
-    AgentName, Config, Credentials, Event, Handover, Member, MemberId, MemberIds, Membership,
-    Pattern, Pipe, Scope, View, Watch,
+    AgentName, Config, Credentials, Event, Links, Member, MemberId, MemberIds, Membership, Network,
+    Pattern, Scope, View, Watch,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,7 +22,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 type Sides = Box<dyn Fn(usize, usize) -> bool + Send>;
-type HandOver = Box<dyn Fn(usize, usize) -> Handover + Send>;
 
 /// The network of one test.
 #[derive(Clone, Default)]
@@ -29,50 +29,38 @@ pub(crate) struct Switchboard(Arc<Mutex<Wires>>);
 
 #[derive(Default)]
 struct Wires {
-    ports: BTreeMap<SocketAddr, mpsc::Sender<(NodeRun, Bytes)>>,
+    /// The newest incarnation at each address, and its inbox. A crash closes the inbox.
+    ports: BTreeMap<SocketAddr, (NodeRun, mpsc::Sender<(NodeRun, Bytes)>)>,
     /// Whether a message from one node to another arrives. All do by default.
     passes: Option<Sides>,
-    /// The outcome that the pipe returns for a message from one node to another. Only sent messages
-    /// arrive. All are sent by default.
-    handover: Option<HandOver>,
+    /// Whether the links of one node accept a message for another. They accept all by default.
+    accepts: Option<Sides>,
     /// The blamed incarnations and the reasons.
     blamed: Vec<(NodeRun, String)>,
 }
 
+/// The links of one node, without change streams. It has one to each running node that it reaches in both
+/// directions.
+pub(crate) struct BoardLinks {
+    board: Switchboard,
+    local: NodeRun,
+    /// The nodes without a link, and since when this node knows that.
+    silent: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
 impl Switchboard {
-    /// Creates a pipe for this incarnation of a node. It replaces an
-    /// earlier one with the same address.
-    pub(crate) fn connect(&self, run: NodeRun) -> Pipe {
-        let local_addr = run.addr;
-        let (outbound, mut sent) = mpsc::channel::<(SocketAddr, Bytes)>(PIPE_MESSAGES);
-        let (port, inbound) = mpsc::channel(PIPE_MESSAGES);
-        self.0.lock().ports.insert(local_addr, port);
-        let board = self.clone();
-        let tasks = TaskTracker::new();
-        tasks.clone().spawn(async move {
-            while let Some((to, bytes)) = sent.recv().await {
-                let (board, run) = (board.clone(), run.clone());
-                tasks.spawn(async move {
-                    sleep(LATENCY).await;
-                    board.deliver(run, to, bytes);
-                });
-            }
-        });
-        let board = self.clone();
-        let hand_over = move |to, message| match board.handover(local_addr, to) {
-            Handover::Sent if outbound.try_send((to, message)).is_ok() => Handover::Sent,
-            Handover::Waiting => Handover::Waiting,
-            _ => Handover::Dropped,
-        };
-        let board = self.clone();
-        let blame = move |run: &NodeRun, reason| {
-            let mut wires = board.0.lock();
-            wires.blamed.push((run.clone(), reason));
-        };
-        Pipe {
-            outbound: Arc::new(hand_over),
-            inbound: Box::new(inbound),
-            blame: Box::new(blame),
+    /// Returns the messages for this incarnation of a node. It replaces an earlier one with the same address.
+    fn connect(&self, run: NodeRun) -> BoxStream<'static, (NodeRun, Bytes)> {
+        let (port, mut inbound) = mpsc::channel(INBOX_MESSAGES);
+        self.0.lock().ports.insert(run.addr, (run, port));
+        Box::pin(stream::poll_fn(move |cx| inbound.poll_recv(cx)))
+    }
+
+    pub(crate) fn links(&self, local: NodeRun) -> BoardLinks {
+        BoardLinks {
+            board: self.clone(),
+            local,
+            silent: Mutex::default(),
         }
     }
 
@@ -81,7 +69,7 @@ impl Switchboard {
         let wires = self.0.lock();
         let passes = wires.passes.as_ref();
         if passes.is_none_or(|passes| passes(number(from.addr), number(to)))
-            && let Some(port) = wires.ports.get(&to)
+            && let Some((_, port)) = wires.ports.get(&to)
         {
             let _ = port.try_send((from, bytes));
         }
@@ -92,17 +80,9 @@ impl Switchboard {
         self.0.lock().passes = Some(Box::new(passes));
     }
 
-    /// Sets the outcome `handover(from, to)` that pipes return.
-    pub(crate) fn hand_over(&self, handover: impl Fn(usize, usize) -> Handover + Send + 'static) {
-        self.0.lock().handover = Some(Box::new(handover));
-    }
-
-    fn handover(&self, from: SocketAddr, to: SocketAddr) -> Handover {
-        let wires = self.0.lock();
-        let handover = wires.handover.as_ref();
-        handover.map_or(Handover::Sent, |handover| {
-            handover(number(from), number(to))
-        })
+    /// Lets the links accept only the messages for which `accepts(from, to)` holds. The links stay up.
+    pub(crate) fn accept(&self, accepts: impl Fn(usize, usize) -> bool + Send + 'static) {
+        self.0.lock().accepts = Some(Box::new(accepts));
     }
 
     /// Returns all blamed incarnations and the reasons.
@@ -112,6 +92,60 @@ impl Switchboard {
 
     pub(crate) fn heal(&self) {
         self.0.lock().passes = None;
+    }
+}
+
+impl Links for BoardLinks {
+    fn gossip(&self, to: SocketAddr, message: Bytes) -> bool {
+        let (board, from) = (self.board.clone(), self.local.clone());
+        let refuses = |accepts: &Sides| !accepts(number(from.addr), number(to));
+        if board.0.lock().accepts.as_ref().is_some_and(refuses) {
+            return false;
+        }
+        TaskTracker::new().spawn(async move {
+            sleep(LATENCY).await;
+            board.deliver(from, to, message);
+        });
+        true
+    }
+
+    fn blame(&self, sender: &NodeRun, reason: &str) {
+        let blamed = (sender.clone(), reason.to_owned());
+        self.board.0.lock().blamed.push(blamed);
+    }
+
+    fn probe(&self, run: &NodeRun, message: Bytes) {
+        if self.is_linked(run) {
+            self.gossip(run.addr, message);
+        }
+    }
+
+    fn unanswered(&self) -> Vec<(NodeId, Instant)> {
+        let runs: Vec<_> = self
+            .board
+            .0
+            .lock()
+            .ports
+            .values()
+            .map(|(run, _)| run.clone())
+            .collect();
+        let mut silent = self.silent.lock();
+        for run in runs {
+            match self.is_linked(&run) {
+                true => _ = silent.remove(&run.node),
+                false => _ = silent.entry(run.node).or_insert_with(Instant::now),
+            }
+        }
+        silent.clone().into_iter().collect()
+    }
+
+    fn is_linked(&self, run: &NodeRun) -> bool {
+        let wires = self.board.0.lock();
+        let (local, peer) = (number(self.local.addr), number(run.addr));
+        let port = wires.ports.get(&run.addr);
+        let passes = wires.passes.as_ref();
+        port.is_some_and(|(newest, port)| newest == run && !port.is_closed())
+            && passes.is_none_or(|passes| passes(local, peer) && passes(peer, local))
     }
 }
 
@@ -143,6 +177,16 @@ impl Node {
     }
 
     pub(crate) async fn start_with(board: &Switchboard, setup: Setup, seeds: &[usize]) -> Self {
+        let links = board.links(setup.run.clone());
+        Self::start_on(board, setup, seeds, links).await
+    }
+
+    pub(crate) async fn start_on(
+        board: &Switchboard,
+        setup: Setup,
+        seeds: &[usize],
+        links: impl Links + 'static,
+    ) -> Self {
         let Setup {
             config,
             run,
@@ -150,7 +194,6 @@ impl Node {
         } = setup;
         let credentials = credentials(&cluster, &run);
         let revocations = credentials.revocations.clone();
-        let pipe = board.connect(run.clone());
         let seeds = watch::Sender::new(seeds.iter().copied().map(addr).collect());
         let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
         let events = Arc::new(Mutex::new(Vec::new()));
@@ -161,14 +204,19 @@ impl Node {
             at_once.fetch_max(events.len(), Relaxed);
             received.lock().extend(events);
         };
+        let network = Network {
+            credentials: Some(credentials),
+            links: Arc::new(links),
+            inbound: board.connect(run.clone()),
+            seeds: seeds.subscribe(),
+            events: Box::new(sink),
+        };
         let membership = Membership::start(
             config,
             run,
             cluster,
-            Some(credentials),
-            pipe,
-            seeds.subscribe(),
-            Box::new(sink),
+            &[],
+            network,
             |task| {
                 tasks.spawn(task);
             },
@@ -267,6 +315,11 @@ pub(crate) fn setup(n: usize) -> Setup {
     }
 }
 
+/// A little more than the time between two routine exchanges, which repair what the summaries of views do not show.
+pub(crate) fn routine_pause() -> Duration {
+    Config::default().dead_node_grace.get() / 10
+}
+
 pub(crate) fn addr(n: usize) -> SocketAddr {
     ([10, 0, 0, 1], 1000 + n as u16).into()
 }
@@ -327,8 +380,8 @@ pub(crate) async fn next(watch: &mut Watch) -> Vec<Event> {
 
 /// The delivery time of a message.
 const LATENCY: Duration = Duration::from_millis(1);
-/// The capacity of a pipe in each direction, in messages.
-const PIPE_MESSAGES: usize = 4096;
+/// The messages that may wait for a node.
+const INBOX_MESSAGES: usize = 4096;
 
 static AUTHORITIES: Mutex<BTreeMap<ClusterName, Authority>> = Mutex::new(BTreeMap::new());
 

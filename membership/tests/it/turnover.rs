@@ -5,10 +5,9 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_membership::Handover;
 use tokio::time::sleep;
 
-use crate::switchboard::{Node, Switchboard, cluster, contents, setup, until};
+use crate::switchboard::{Node, Switchboard, cluster, contents, routine_pause, setup, until};
 
 #[tokio::test(start_paused = true)]
 async fn node_that_has_left_or_is_revoked_gets_no_gossip() {
@@ -21,9 +20,9 @@ async fn node_that_has_left_or_is_revoked_gets_no_gossip() {
 
     let sent = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&sent);
-    board.hand_over(move |_, to| {
+    board.accept(move |_, to| {
         counter.fetch_add(usize::from(to >= 3), Relaxed);
-        Handover::Sent
+        true
     });
     sleep(Duration::from_secs(30)).await;
     assert_eq!(sent.load(Relaxed), 0);
@@ -44,11 +43,17 @@ async fn node_that_left_during_a_partition_is_no_ghost_afterwards() {
 
     board.heal();
     nodes.push(Node::start(&board, 4, &[0]).await);
-    sleep(SOON).await;
     let has_left = |node: &Node| {
         let mut known = node.view().nodes().into_iter();
         known.find(|it| it.run == setup(3).run).map(|it| it.left)
     };
+    // The first node learns of the departure in a routine exchange, whose partner is random.
+    for _ in 0..9 {
+        sleep(routine_pause()).await;
+        if has_left(&nodes[0]) == Some(true) {
+            break;
+        }
+    }
     let verdicts: Vec<_> = nodes.iter().map(has_left).collect();
     assert_eq!(verdicts, [Some(true), Some(true), Some(true), None]);
     assert!(nodes.iter().all(|node| node.view().topics().is_empty()));

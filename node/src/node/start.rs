@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::stream::unfold;
 use parking_lot::Mutex;
 use tidings_bounds::RecentCases;
 use tidings_identity::{ClusterName, Identity, NodeRun};
-use tidings_membership::{Credentials, EventSink, Membership, Pipe};
-use tidings_transport::{Budget, Local, Net, SystemNet, Transport};
+use tidings_membership::{Membership, Network as GossipNetwork};
+use tidings_transport::{Budget, GossipReceiver, Local, Net, SystemNet, Transport};
 use tokio::sync::{OnceCell, Semaphore, SetOnce, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -332,23 +333,14 @@ impl Network<'_> {
         identity: Option<Identity>,
     ) -> Result<(Option<Transport>, Membership, Search), StartError> {
         let Self { config, net, .. } = *self;
-        let Receiver {
-            broker, features, ..
-        } = &*self.receiver;
-        let assured = &features.assured.tracker;
         let remembered: Vec<_> = self.stored.peers.iter().map(|(_, addr)| *addr).collect();
-        let (transport, credentials, pipe, events): (_, _, _, EventSink) = match identity {
+        let (transport, mut network) = match identity {
             Some(identity) => {
                 let addrs = own_addrs::choose(config, &remembered, &**net).await;
-                let (transport, credentials, pipe) = self.start_links(identity, addrs)?;
-                #[cfg(feature = "jobs")]
-                features.jobs.renew(credentials.clone());
-                features.histories.notary.renew(credentials.clone());
-                let events =
-                    wiring::events(Arc::clone(broker), Arc::clone(assured), transport.clone());
-                (Some(transport), Some(credentials), pipe, events)
+                let (transport, network) = self.start_links(identity, addrs)?;
+                (Some(transport), network)
             }
-            None => (None, None, wiring::closed_pipe(), Box::new(|_| {})),
+            None => (None, GossipNetwork::default()),
         };
         let addrs @ [_, advertised] = transport.as_ref().map_or([config.listen; 2], |transport| {
             [transport.local_addr(), transport.advertise()]
@@ -360,27 +352,18 @@ impl Network<'_> {
             net.clone(),
             transport.clone(),
         );
-        let tasks = &self.tasks;
-        let membership = Membership::start_lacking(
-            (config.gossip.clone(), lacking(config)),
-            NodeRun::new(broker.node.clone(), self.stored.run.incarnation, advertised),
+        network.seeds = search.addrs();
+        let name = self.receiver.broker.node.clone();
+        let membership = Membership::start(
+            config.gossip.clone(),
+            NodeRun::new(name, self.stored.run.incarnation, advertised),
             self.cluster.clone(),
-            credentials,
-            pipe,
-            search.addrs(),
-            events,
-            |task| net.spawn(Box::pin(tasks.track_future(task))),
+            lacking(config),
+            network,
+            |task| net.spawn(Box::pin(self.tasks.track_future(task))),
             self.token.clone(),
         )
         .await?;
-        if let Some(transport) = &transport {
-            membership.attach_links(wiring::PeerLinks {
-                transport: transport.clone(),
-                assured: Arc::clone(assured),
-                hold: config.links.hold.get(),
-                has_change_streams: net.has_change_streams(),
-            });
-        }
         Ok((transport, membership, search))
     }
 
@@ -389,7 +372,7 @@ impl Network<'_> {
         &self,
         identity: Identity,
         (listen, advertise): OwnAddrs,
-    ) -> Result<(Transport, Credentials, Pipe), StartError> {
+    ) -> Result<(Transport, GossipNetwork), StartError> {
         let Self { config, net, .. } = *self;
         if let Err(error) = self.cluster.check_linkable() {
             warn!(%error, "this node cannot link with others");
@@ -412,7 +395,26 @@ impl Network<'_> {
             self.token.clone(),
         )?;
         let credentials = wiring::credentials(signer, trust, &transport, net);
-        let pipe = wiring::pipe(&transport, inbound);
-        Ok((transport, credentials, pipe))
+        let Receiver {
+            broker, features, ..
+        } = &*self.receiver;
+        #[cfg(feature = "jobs")]
+        features.jobs.renew(credentials.clone());
+        features.histories.notary.renew(credentials.clone());
+        let assured = &features.assured.tracker;
+        let next = |mut inbound: GossipReceiver| async { Some((inbound.recv().await?, inbound)) };
+        let network = GossipNetwork {
+            credentials: Some(credentials),
+            links: Arc::new(wiring::PeerLinks {
+                transport: transport.clone(),
+                assured: Arc::clone(assured),
+                hold: config.links.hold.get(),
+                has_change_streams: net.has_change_streams(),
+            }),
+            inbound: Box::pin(unfold(inbound, next)),
+            events: wiring::events(Arc::clone(broker), Arc::clone(assured), transport.clone()),
+            ..GossipNetwork::default()
+        };
+        Ok((transport, network))
     }
 }

@@ -2,18 +2,16 @@
 //! the membership, and the broker learns which peers have members.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tidings_identity::{NodeId, NodeRun, Signer, Trust};
-use tidings_membership::{
-    Credentials, Delivery, Event, EventSink, Handover, Inbound, Links, Membership, Pattern, Pipe,
-    Receiving, Scope,
-};
-use tidings_transport::{Direction, GossipReceiver, Gossiped, Net, Transport};
-use tokio::sync::mpsc;
+use tidings_membership::{Credentials, Event, EventSink, Links, Membership, Pattern, Scope};
+use tidings_transport::{Direction, Gossiped, Net, Transport};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
@@ -40,45 +38,7 @@ pub(crate) fn credentials(
     }
 }
 
-/// The gossip that arrives on links, as membership receives it.
-struct GossipInbound(GossipReceiver);
-
-impl Inbound for GossipInbound {
-    fn recv(&mut self) -> Receiving<'_> {
-        Box::pin(self.0.recv())
-    }
-}
-
-/// Returns the path of gossip over links.
-pub(crate) fn pipe(transport: &Transport, inbound: GossipReceiver) -> Pipe {
-    let (carrier, judge) = (transport.clone(), transport.clone());
-    Pipe {
-        outbound: Arc::new(move |to, message| handover(carrier.gossip(to, message))),
-        inbound: Box::new(GossipInbound(inbound)),
-        blame: Box::new(move |run, reason| judge.blame(run, &reason)),
-    }
-}
-
-fn handover(gossiped: Gossiped) -> Handover {
-    match gossiped {
-        Gossiped::Sent => Handover::Sent,
-        Gossiped::Waiting => Handover::Waiting,
-        Gossiped::Dropped => Handover::Dropped,
-    }
-}
-
-/// Returns the path of gossip for a node on its own, which receives nothing and drops what it would
-/// send.
-pub(crate) fn closed_pipe() -> Pipe {
-    Pipe {
-        outbound: Arc::new(|_, _| Handover::Dropped),
-        inbound: Box::new(mpsc::channel(1).1),
-        blame: Box::new(|_, _| {}),
-    }
-}
-
 /// The links of a node, as membership uses them.
-#[derive(Debug)]
 pub(crate) struct PeerLinks {
     pub(crate) transport: Transport,
     pub(crate) assured: Arc<AssuredTracker>,
@@ -91,22 +51,22 @@ impl Links for PeerLinks {
         self.hold
     }
 
-    fn heard(&self) -> Vec<(NodeRun, Instant)> {
-        self.transport.heard()
+    fn gossip(&self, to: SocketAddr, message: Bytes) -> bool {
+        self.transport.gossip(to, message) != Gossiped::Dropped
     }
 
-    fn gossip(&self, to: &NodeRun, message: &Bytes) -> Option<Handover> {
-        Some(handover(self.transport.gossip_to(to, message.clone())))
+    fn gossip_to(&self, peer: &NodeRun, message: Bytes) -> bool {
+        self.transport.gossip_to(peer, message) != Gossiped::Dropped
     }
 
-    fn gossip_delivery(&self, to: &NodeRun) -> Option<Delivery> {
+    fn blame(&self, sender: &NodeRun, reason: &str) {
+        self.transport.blame(sender, reason);
+    }
+
+    fn gossip_delivery(&self, to: &NodeRun) -> Option<BoxFuture<'static, ()>> {
         let (transport, to) = (self.transport.clone(), to.clone());
         let delivery = async move { transport.gossip_delivered(&to).await };
         Some(Box::pin(delivery))
-    }
-
-    fn all_take_probes(&self) -> bool {
-        true
     }
 
     fn carry_changes(&self) -> bool {

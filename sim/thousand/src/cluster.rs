@@ -187,17 +187,22 @@ impl Cluster {
             revocations: Revocations::new(&identity),
             unix_time: Arc::new(|| NOW),
         };
-        let (endpoint, pipe) = self.network.connect(run.clone());
+        let (endpoint, inbound) = self.network.connect(run.clone());
         let follower = endpoint.clone();
         let seeds = (0..SEEDS).map(|seed| crate::network::run(seed, 1).addr);
+        let network = tidings_membership::Network {
+            credentials: Some(credentials),
+            links: Arc::new(endpoint.clone()),
+            inbound,
+            seeds: watch::channel(seeds.collect()).1,
+            events: Box::new(move |events| follower.follow(events)),
+        };
         let membership = Membership::start(
             Config::default(),
             run.clone(),
             ClusterName::default(),
-            Some(credentials),
-            pipe,
-            watch::channel(seeds.collect()).1,
-            Box::new(move |events| follower.follow(events)),
+            &[],
+            network,
             |task| drop(self.tasks.spawn(task)),
             CancellationToken::new(),
         )

@@ -4,18 +4,16 @@
 //! gossip and both change streams. If the path is cut or the peer has crashed, the link stays, and is silent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{BoxStream, unfold};
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
-use tidings_membership::{
-    Event, GOSSIP_BYTES_MAX, Handover, Inbound, Links, Membership, Pipe, Receiving,
-};
+use tidings_membership::{Event, GOSSIP_BYTES_MAX, Links, Membership};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
@@ -59,17 +57,13 @@ struct Link {
 
 /// A message with its time of arrival and its sender.
 type Flight = (Instant, NodeRun, Bytes);
+type Flights = mpsc::UnboundedReceiver<Flight>;
 
 /// One incarnation's access to the network. It does nothing once that incarnation has ended.
 #[derive(Clone)]
 pub(crate) struct Endpoint {
     network: Network,
     run: NodeRun,
-}
-
-struct Inbox {
-    flights: mpsc::UnboundedReceiver<Flight>,
-    next: Option<Flight>,
 }
 
 /// Returns an incarnation of host `number`. Its name is as long as possible.
@@ -88,7 +82,7 @@ fn number(addr: SocketAddr) -> u16 {
 
 impl Network {
     /// Adds a host, in place of its earlier incarnation.
-    pub(crate) fn connect(&self, run: NodeRun) -> (Endpoint, Pipe) {
+    pub(crate) fn connect(&self, run: NodeRun) -> (Endpoint, BoxStream<'static, (NodeRun, Bytes)>) {
         #[expect(
             clippy::disallowed_methods,
             reason = "it holds only the packets that are in flight"
@@ -109,19 +103,7 @@ impl Network {
             network: self.clone(),
             run,
         };
-        let (sender, network) = (endpoint.clone(), self.clone());
-        let blame = move |run: &NodeRun, reason| {
-            network.report(format!("{} is blamed: {reason}", run.node))
-        };
-        let pipe = Pipe {
-            outbound: Arc::new(move |to, message| sender.send(number(to), message)),
-            inbound: Box::new(Inbox {
-                flights,
-                next: None,
-            }),
-            blame: Box::new(blame),
-        };
-        (endpoint, pipe)
+        (endpoint, Box::pin(unfold(flights, land)))
     }
 
     /// Ends a host without a word to its peers.
@@ -300,9 +282,8 @@ impl Host {
 
 impl Endpoint {
     /// Lets the links carry the changes of this membership.
-    pub(crate) fn attach(self, membership: &Membership) {
+    pub(crate) fn attach(&self, membership: &Membership) {
         self.with_host(|host| host.membership = Some(membership.clone()));
-        membership.attach_links(self);
     }
 
     /// Follows the events of the membership, as a node's links and routes do.
@@ -335,18 +316,18 @@ impl Endpoint {
             .map(act)
     }
 
-    fn send(&self, to: u16, message: Bytes) -> Handover {
+    fn send(&self, to: u16, message: Bytes) -> bool {
         let from = number(self.run.addr);
         match self.with_host(|host| host.links.contains_key(&to)) {
-            None => Handover::Dropped,
+            None => false,
             Some(true) => {
                 self.network.0.lock().transmit(from, to, message);
-                Handover::Sent
+                true
             }
             Some(false) => {
                 self.network
                     .dial(&mut self.network.0.lock(), from, to, Some(message));
-                Handover::Waiting
+                true
             }
         }
     }
@@ -357,12 +338,13 @@ impl Links for Endpoint {
         HOLD
     }
 
-    fn heard(&self) -> Vec<(NodeRun, Instant)> {
-        Vec::new()
+    fn gossip(&self, to: SocketAddr, message: Bytes) -> bool {
+        self.send(number(to), message)
     }
 
-    fn all_take_probes(&self) -> bool {
-        true
+    fn blame(&self, sender: &NodeRun, reason: &str) {
+        self.network
+            .report(format!("{} is blamed: {reason}", sender.node));
     }
 
     fn carry_changes(&self) -> bool {
@@ -399,29 +381,15 @@ impl Links for Endpoint {
                 .push(format!("false death: host {from} calls host {to} down"));
         }
     }
-
-    fn returned(&self, _: &NodeRun) {}
 }
 
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.run.fmt(f)
+/// Returns the next message once it has arrived.
+async fn land(mut flights: Flights) -> Option<((NodeRun, Bytes), Flights)> {
+    let (arrival, from, message) = flights.recv().await?;
+    if arrival > Instant::now() {
+        sleep_until(arrival).await;
     }
-}
-
-impl Inbound for Inbox {
-    fn recv(&mut self) -> Receiving<'_> {
-        Box::pin(async {
-            if self.next.is_none() {
-                self.next = self.flights.recv().await;
-            }
-            let arrival = self.next.as_ref()?.0;
-            if arrival > Instant::now() {
-                sleep_until(arrival).await;
-            }
-            self.next.take().map(|(_, from, message)| (from, message))
-        })
-    }
+    Some(((from, message), flights))
 }
 
 const FIRST_PORT: u16 = 1_000;

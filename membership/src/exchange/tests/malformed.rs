@@ -7,7 +7,7 @@ use crate::exchange::message_builder::{
 };
 use crate::exchange::test_node::cluster;
 use crate::fault::Fault;
-use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::links::GOSSIP_BYTES_MAX;
 use crate::wire::blocks::{BLOCK_BYTES_MAX, BLOCKS_MAX};
 use crate::wire::gossip_message::GossipMessage;
 use crate::wire::signed_record::SEAL_BYTES_MAX;

@@ -10,15 +10,15 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::Result;
 use bytes::Bytes;
+use futures_util::stream;
 use tidings_identity::{ClusterName, Identity, Incarnation, NodeRun};
 use tidings_membership::{
-    ChangeWriter, Credentials, Handover, MemberId, MemberIds, Membership, Pattern, Pipe, Scope,
+    ChangeWriter, Credentials, Links, MemberId, MemberIds, Membership, Network, Pattern, Scope,
 };
 use tidings_transport::{
     Answering, Budget, ChangeSink, ChangeSource, Credit, GossipReceiver, Local, Net, Peer, Pending,
     Receive, SystemNet, Transport, Violation,
 };
-use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -31,6 +31,8 @@ pub(crate) struct LightPeer {
 
 #[derive(Default)]
 struct Receiver(OnceLock<Membership>);
+
+struct Outbound(Transport);
 
 struct OwnChanges(ChangeWriter);
 
@@ -75,15 +77,17 @@ impl LightPeer {
             revocations: transport.revocations().clone(),
             unix_time: Arc::new(|| SystemNet.unix_time()),
         };
-        let (inbox, inbound) = mpsc::channel(1);
-        let sender = transport.clone();
-        let pipe = Pipe {
-            outbound: Arc::new(move |to, message| {
-                let _ = sender.gossip(to, message);
-                Handover::Sent
-            }),
-            inbound: Box::new(inbound),
-            blame: Box::new(|_, _| {}),
+        let sender = node.clone();
+        let (started, has_started) = tokio::sync::oneshot::channel();
+        let network = Network {
+            credentials: Some(credentials),
+            links: Arc::new(Outbound(transport.clone())),
+            inbound: Box::pin(stream::once(async move {
+                // The answer brings up the link, on which the node asks the receiver for the changes.
+                has_started.await.ok();
+                (sender, Bytes::from_static(EMPTY_SYN_ACK))
+            })),
+            ..Network::default()
         };
         let config = tidings_membership::Config {
             interval: "10s".parse()?,
@@ -95,18 +99,14 @@ impl LightPeer {
             config,
             NodeRun::new(transport.name().clone(), 1.into(), transport.advertise()),
             ClusterName::default(),
-            Some(credentials),
-            pipe,
-            watch::channel(Vec::new()).1,
-            Box::new(drop),
+            &[],
+            network,
             |task| drop(tasks.spawn(task)),
             token,
         )
         .await?;
         receiver.0.get_or_init(|| membership.clone());
-        inbox
-            .send((node.clone(), Bytes::from_static(EMPTY_SYN_ACK)))
-            .await?;
+        let _ = started.send(());
         tasks.spawn(echo(transport, gossip, node.addr));
         Ok(Self {
             membership,
@@ -173,6 +173,13 @@ fn syn_ack_with_the_digest_of(syn: &[u8], kind_position: usize) -> Bytes {
     [&syn[..kind_position], &[SYN_ACK], digest, &[0]]
         .concat()
         .into()
+}
+
+impl Links for Outbound {
+    fn gossip(&self, to: SocketAddr, message: Bytes) -> bool {
+        let _ = self.0.gossip(to, message);
+        true
+    }
 }
 
 impl Receive for Receiver {
