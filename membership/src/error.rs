@@ -1,6 +1,6 @@
 use std::error::Error;
 
-use crate::config::{CHECKPOINT_BYTES_MAX, ConfigError};
+use crate::config::ConfigError;
 use crate::names::topic_info::TopicInfoError;
 
 /// Membership did not start. Nothing is left running.
@@ -10,12 +10,6 @@ pub enum StartError {
     /// The configuration is invalid.
     #[error("invalid membership config")]
     Config(#[from] ConfigError),
-    /// Does not occur any more.
-    #[error("cannot start gossip")]
-    Gossip(#[source] Box<dyn Error + Send + Sync>),
-    /// Does not occur any more.
-    #[error("the previous gossip instance is still running")]
-    NoPipe,
     /// The node cannot sign its records.
     #[error("cannot sign the node's gossip records")]
     Sign(#[from] tidings_identity::SignError),
@@ -31,7 +25,7 @@ pub enum JoinError {
     /// The memberships of this node would exceed its limit.
     #[error(
         "with this membership, the node's memberships would take {bytes} bytes, the limit is \
-         {bytes_max}: {}, or move agents to other nodes", more_room(*.bytes_max)
+         {bytes_max}: raise gossip.memberships_bytes_max, or move agents to other nodes"
     )]
     Full {
         /// The bytes that they would take.
@@ -39,8 +33,8 @@ pub enum JoinError {
         /// The limit ([`Config::memberships_bytes_max`](crate::Config::memberships_bytes_max)).
         bytes_max: usize,
     },
-    /// None of the topic's buckets has room, though the node has. This happens only
-    /// if few buckets are configured.
+    /// None of the topic's buckets has room. A node does not return this, because its links carry the
+    /// memberships that do not fit into gossip.
     #[error(
         "the membership does not fit into any of the topic's {buckets} gossip buckets of \
          {bytes_max} bytes: configure more buckets"
@@ -84,7 +78,8 @@ pub enum UpdateError {
     /// The memberships of this node would exceed its limit.
     #[error(
         "with this metadata, the node's memberships would take {bytes} bytes, the limit is \
-         {bytes_max}: {}, use less metadata, or move agents to other nodes", more_room(*.bytes_max)
+         {bytes_max}: raise gossip.memberships_bytes_max, use less metadata, or move agents to \
+         other nodes"
     )]
     Full {
         /// The bytes that they would take.
@@ -92,8 +87,8 @@ pub enum UpdateError {
         /// The limit ([`Config::memberships_bytes_max`](crate::Config::memberships_bytes_max)).
         bytes_max: usize,
     },
-    /// None of the topic's buckets has room, though the node has. This happens only
-    /// if few buckets are configured.
+    /// None of the topic's buckets has room. A node does not return this, because its links carry the
+    /// memberships that do not fit into gossip.
     #[error(
         "the metadata does not fit into any of the topic's {buckets} gossip buckets of {bytes_max} \
          bytes: use less metadata, or configure more buckets"
@@ -151,12 +146,4 @@ pub enum GossipError {
     /// The gossip task has panicked.
     #[error("gossip has stopped unexpectedly")]
     Broken(#[source] Box<dyn Error + Send + Sync>),
-}
-
-/// Says how to raise the limit on a node's memberships from this value.
-fn more_room(bytes_max: usize) -> &'static str {
-    match bytes_max {
-        CHECKPOINT_BYTES_MAX => "raise gossip.memberships_bytes_max (which needs change streams)",
-        _ => "raise gossip.memberships_bytes_max",
-    }
 }

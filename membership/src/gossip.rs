@@ -272,7 +272,6 @@ impl Gossip {
         let now = Instant::now();
         let peers = self.peers.count_recent(now);
         let is_only_path = peers > 0 && !self.links.carry_changes();
-        self.views.set_needs_checkpoints(is_only_path);
         let checkpoints = &mut self.publisher.checkpoints;
         if checkpoints.budget.is_only_path() != is_only_path {
             checkpoints.budget = Budget::new(is_only_path, now);
@@ -303,7 +302,6 @@ impl Gossip {
     /// If the checkpoint is complete, notifies the callers that wait for it.
     fn report_checkpoint(&self) {
         if let Some(writer) = self.publisher.checkpoints.complete() {
-            self.views.set_checkpoint_full(writer.left_out > 0);
             self.shared.checkpoint.send_replace(Some(Written {
                 last_change: writer.number,
                 version: self.messenger.local().version(),

@@ -15,20 +15,8 @@ use crate::{MemberId, Metadata};
 pub(crate) struct OwnMembers {
     pub(crate) log: ChangeLog,
     pub(crate) footprint: Footprint,
-    /// Whether the node has peers but no change streams. The memberships must then fit into a
-    /// checkpoint.
-    pub(crate) needs_checkpoints: bool,
-    /// Whether the present checkpoint had to leave members out.
-    pub(crate) is_checkpoint_full: bool,
     bytes_max: usize,
     buckets: usize,
-}
-
-/// The limit that more bytes would exceed.
-enum Excess {
-    Node { bytes: usize },
-    Buckets,
-    Holder { left: usize },
 }
 
 impl OwnMembers {
@@ -36,8 +24,6 @@ impl OwnMembers {
         Self {
             log: ChangeLog::default(),
             footprint: Footprint::default(),
-            needs_checkpoints: false,
-            is_checkpoint_full: false,
             bytes_max: config.memberships_bytes_max.get(),
             buckets: config.buckets.get(),
         }
@@ -57,15 +43,13 @@ impl OwnMembers {
         }
         let new_topic = others.is_none().then_some(&topic);
         let bytes = self.footprint.bytes_with(new_topic, member, &profile);
-        let (bytes_max, buckets) = (self.bytes_max(), self.buckets);
-        self.admit(bytes, held).map_err(|excess| match excess {
-            Excess::Node { bytes } => JoinError::Full { bytes, bytes_max },
-            Excess::Buckets => JoinError::BucketsFull {
-                buckets,
-                bytes_max: BUCKET_BYTES_MAX,
-            },
-            Excess::Holder { left } => JoinError::Crowded { bytes: held, left },
-        })?;
+        let Some(left) = self.left_after(bytes) else {
+            let (bytes, bytes_max) = (bucket_text_bytes(bytes), self.bytes_max);
+            return Err(JoinError::Full { bytes, bytes_max });
+        };
+        if left < held {
+            return Err(JoinError::Crowded { bytes: held, left });
+        }
         self.apply(members, topic, member, Some(profile));
         Ok(())
     }
@@ -98,16 +82,14 @@ impl OwnMembers {
             }
         }
         if let Ok(more @ 1..) = usize::try_from(growth) {
-            let (bytes_max, buckets) = (self.bytes_max(), self.buckets);
-            let admitted = self.admit(self.footprint.bytes() + more, held + more);
-            admitted.map_err(|excess| match excess {
-                Excess::Node { bytes } => UpdateError::Full { bytes, bytes_max },
-                Excess::Buckets => UpdateError::BucketsFull {
-                    buckets,
-                    bytes_max: BUCKET_BYTES_MAX,
-                },
-                Excess::Holder { left } => UpdateError::Crowded { left },
-            })?;
+            let bytes = self.footprint.bytes() + more;
+            let Some(left) = self.left_after(bytes) else {
+                let (bytes, bytes_max) = (bucket_text_bytes(bytes), self.bytes_max);
+                return Err(UpdateError::Full { bytes, bytes_max });
+            };
+            if left < held + more {
+                return Err(UpdateError::Crowded { left });
+            }
         }
         for (member, profile) in updated {
             self.apply(members, topic.clone(), member, Some(profile));
@@ -131,37 +113,21 @@ impl OwnMembers {
 
     pub(crate) fn fits_checkpoint(&self, share: usize) -> bool {
         let for_texts = share.saturating_sub(self.buckets * EMPTY_BUCKET_BYTES);
-        self.footprint.bytes() <= packed_bytes_max(for_texts.min(CHECKPOINT_BYTES_MAX))
-            && self.fits_buckets(self.footprint.bytes())
-    }
-
-    /// Whether the buckets can hold memberships of this size, apart from the names of their agents.
-    fn fits_buckets(&self, bytes: usize) -> bool {
-        bytes - self.footprint.name_bytes() <= self.buckets * packed_bytes_max(BUCKET_BYTES_MAX)
+        let bytes = self.footprint.bytes();
+        // The names of agents are not in the buckets.
+        let in_buckets = bytes - self.footprint.name_bytes();
+        bytes <= packed_bytes_max(for_texts.min(CHECKPOINT_BYTES_MAX))
+            && in_buckets <= self.buckets * packed_bytes_max(BUCKET_BYTES_MAX)
     }
 
     /// Returns the size of the memberships in bytes, and the limit on that size.
     pub(crate) fn fill(&self) -> (usize, usize) {
-        (self.footprint.bytes(), packed_bytes_max(self.bytes_max()))
+        (self.footprint.bytes(), packed_bytes_max(self.bytes_max))
     }
 
-    fn bytes_max(&self) -> usize {
-        match self.needs_checkpoints {
-            true => self.bytes_max.min(CHECKPOINT_BYTES_MAX),
-            false => self.bytes_max,
-        }
-    }
-
-    /// Checks that the memberships may grow to `bytes`, and leave as much free as their holder has.
-    fn admit(&self, bytes: usize, held: usize) -> Result<(), Excess> {
-        let are_buckets_full = self.is_checkpoint_full || !self.fits_buckets(bytes);
-        let left = packed_bytes_max(self.bytes_max()).checked_sub(bytes);
-        let bytes = bucket_text_bytes(bytes);
-        let left = left.ok_or(Excess::Node { bytes })?;
-        if self.needs_checkpoints && are_buckets_full {
-            return Err(Excess::Buckets);
-        }
-        (left >= held).ok_or(Excess::Holder { left })
+    /// Returns the room that is left if the memberships grow to `bytes`, or `None` if they may not.
+    fn left_after(&self, bytes: usize) -> Option<usize> {
+        packed_bytes_max(self.bytes_max).checked_sub(bytes)
     }
 
     fn apply(
@@ -199,7 +165,6 @@ mod tests {
             let mut own_members = OwnMembers::new(&Config::default());
             own_members.bytes_max = bucket_text_bytes(packed_bytes);
             own_members.buckets = buckets;
-            own_members.needs_checkpoints = true;
             Self(own_members, Members::default())
         }
 
@@ -237,17 +202,11 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_limit_the_memberships_only_without_change_streams() {
+    fn checkpoints_do_not_limit_the_memberships() {
         let mut node = Node::new(50_000_000, 1_024);
-        let join_many = |node: &mut Node| {
-            (0..50_000).try_for_each(|n| node.join(node.0.log.last(), &format!("agent-{n}"), 0))
-        };
-        let refusal = join_many(&mut node).unwrap_err().to_string();
-        assert!(refusal.contains("needs change streams"), "{refusal}");
         assert!(node.0.fits_checkpoint(usize::MAX));
-
-        node.0.needs_checkpoints = false;
-        assert_eq!(join_many(&mut node), Ok(()));
+        let joined = (0..50_000).try_for_each(|n| node.join(n, &format!("agent-{n}"), 0));
+        assert_eq!(joined, Ok(()));
         assert!(!node.0.fits_checkpoint(usize::MAX));
     }
 
@@ -271,8 +230,6 @@ mod tests {
         assert_eq!(node.update(&[0, 99], 100, 0), Err(UpdateError::NotAMember));
         let refused = node.update(&all, 4_000, 0);
         assert_matches!(refused, Err(UpdateError::Full { .. }));
-        let refused = node.update(&all, 2_000, 0);
-        assert_matches!(refused, Err(UpdateError::BucketsFull { .. }));
         let refused = node.update(&all, 1_000, 20_000);
         assert_matches!(refused, Err(UpdateError::Crowded { .. }));
         assert_eq!(node.0.log.last(), 20);

@@ -97,14 +97,6 @@ impl ViewStore {
         self.own_members.lock().fits_checkpoint(share)
     }
 
-    pub(crate) fn set_needs_checkpoints(&self, are_needed: bool) {
-        self.own_members.lock().needs_checkpoints = are_needed;
-    }
-
-    pub(crate) fn set_checkpoint_full(&self, is_full: bool) {
-        self.own_members.lock().is_checkpoint_full = is_full;
-    }
-
     /// Changes anything but members. `change` returns whether anything has changed.
     fn change_outline(&self, change: impl FnOnce(&mut Arc<View>) -> bool) {
         self.outline.send_if_modified(|outline| {
