@@ -85,8 +85,8 @@ impl fmt::Display for Fault {
 }
 
 impl Faults {
-    pub(crate) fn count(of: impl Fn(Fault) -> u64) -> Self {
-        Self(Fault::ALL.map(of))
+    pub(crate) fn add(&mut self, fault: Fault, times: u64) {
+        self.0[fault as usize] += times;
     }
 
     /// Returns the count of this fault.

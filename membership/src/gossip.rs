@@ -249,7 +249,7 @@ impl Gossip {
             }
             StreamEvent::Closed(reservation) => self.peers.close_stream(run, reservation, now),
             StreamEvent::Refused => {
-                self.shared.counters.add_faults(Fault::Room, 1);
+                self.shared.stats.lock().faults.add(Fault::Room, 1);
                 self.messenger.refuse(run, Refusal::Members);
             }
         }
@@ -361,8 +361,7 @@ impl Gossip {
             self.messenger.exchange.forget(run, has_ended);
             self.shared.forget_heard(&run.node);
         }
-        let malformed = &self.shared.counters.values_malformed;
-        malformed.fetch_add(observed.malformed, Relaxed);
+        self.shared.stats.lock().values_malformed += observed.malformed;
         if let Some(later) = observed.outdated_by {
             self.shared.outdated_by.send_replace(Some(later));
         }
@@ -402,7 +401,7 @@ impl Gossip {
             outgoing: Vec::new(),
         };
         let result = work(&mut round);
-        *self.shared.counters.last_pause.lock() = round.rounds.last_pause();
+        self.shared.stats.lock().last_pause = round.rounds.last_pause();
         for message in round.outgoing {
             match message {
                 Outgoing::Digest(to) => self.messenger.gossip_with([to]),

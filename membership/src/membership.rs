@@ -381,7 +381,7 @@ impl Membership {
     }
 
     /// Returns the version of this node's gossip state.
-    pub async fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.shared.gossip.version.load(Relaxed)
     }
 
@@ -437,23 +437,14 @@ impl Membership {
 
     /// Returns counters and the current state of membership.
     pub fn stats(&self) -> Stats {
-        let counters = &self.shared.gossip.counters;
         let view = self.view();
         let (memberships_local, memberships) = view.count_memberships();
         Stats {
-            messages_out: counters.messages_out.load(Relaxed),
-            bytes_out: counters.bytes_out.load(Relaxed),
-            messages_in: counters.messages_in.load(Relaxed),
-            bytes_in: counters.bytes_in.load(Relaxed),
-            messages_dropped: counters.messages_dropped.load(Relaxed),
-            faults: counters.faults(),
-            values_malformed: counters.values_malformed.load(Relaxed),
-            eager_rounds: counters.eager_rounds.load(Relaxed),
             nodes_live: 1 + view.remote.len(),
             nodes_gone: view.gone.len(),
             memberships_local,
             memberships,
-            last_pause: *counters.last_pause.lock(),
+            ..*self.shared.gossip.stats.lock()
         }
     }
 

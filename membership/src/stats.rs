@@ -1,11 +1,8 @@
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::fault::{Fault, Faults};
+use crate::fault::Faults;
 
 /// Counters since the start of membership, and its current state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,30 +44,4 @@ pub struct Pause {
     pub length: Duration,
     /// When the node ran again.
     pub ended_at: Instant,
-}
-
-/// The counters behind [`Stats`], which `Membership::stats` copies. No counter implies anything about
-/// another, so all access is relaxed.
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    pub(crate) messages_out: AtomicU64,
-    pub(crate) bytes_out: AtomicU64,
-    pub(crate) messages_in: AtomicU64,
-    pub(crate) bytes_in: AtomicU64,
-    pub(crate) messages_dropped: AtomicU64,
-    pub(crate) faults: [AtomicU64; Fault::ALL.len()],
-    pub(crate) values_malformed: AtomicU64,
-    pub(crate) eager_rounds: AtomicU64,
-    pub(crate) last_pause: Mutex<Option<Pause>>,
-}
-
-impl Counters {
-    pub(crate) fn add_faults(&self, fault: Fault, times: u64) {
-        self.faults[fault as usize].fetch_add(times, Relaxed);
-    }
-
-    /// Returns the faults found so far.
-    pub(crate) fn faults(&self) -> Faults {
-        Faults::count(|fault| self.faults[fault as usize].load(Relaxed))
-    }
 }

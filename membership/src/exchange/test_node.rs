@@ -17,7 +17,6 @@ use crate::exchange::{Exchange, Received};
 use crate::fault::{Fault, Faults};
 use crate::links::GOSSIP_BYTES_MAX;
 use crate::record_signer::RecordSigner;
-use crate::stats::Counters;
 use crate::wire::name_range::NameRange;
 #[cfg(test)]
 use crate::wire::signed_record::text;
@@ -28,7 +27,7 @@ pub(crate) struct TestNode {
     pub(crate) exchange: Exchange,
     /// The nodes that it takes for down. It takes all others for running, unless they have left.
     pub(crate) down: Vec<NodeRun>,
-    counters: Counters,
+    faults: Faults,
 }
 
 impl TestNode {
@@ -59,7 +58,7 @@ impl TestNode {
             record_signer,
             exchange,
             down: Vec::new(),
-            counters: Counters::default(),
+            faults: Faults::default(),
         }
     }
 
@@ -90,10 +89,10 @@ impl TestNode {
             .exchange
             .receive(from, bytes, &is_running, Instant::now())
             .await;
-        let received = received.inspect_err(|error| self.counters.add_faults(error.fault(), 1));
+        let received = received.inspect_err(|error| self.faults.add(error.fault(), 1));
         let received = received.unwrap_or_default();
         for (fault, times) in Fault::ALL.into_iter().zip(received.dropped) {
-            self.counters.add_faults(fault, times);
+            self.faults.add(fault, times);
         }
         if let Some(answer) = &received.answer {
             check_sent(&answer.message);
@@ -124,7 +123,7 @@ impl TestNode {
 
     /// The faults found in messages so far.
     pub(crate) fn faults(&self) -> Faults {
-        self.counters.faults()
+        self.faults
     }
 
     /// Returns the known state of an incarnation: its version, and each key with its text.

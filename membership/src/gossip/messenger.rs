@@ -3,7 +3,6 @@
 //! It reads every message that arrives, and hands the probes on. It never changes the view.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_bounds::TokenBucket;
@@ -140,7 +139,7 @@ impl Messenger {
         let version = self.local().version();
         let sent = std::mem::replace(&mut self.sent_version, version);
         if version > sent {
-            self.port.shared.counters.eager_rounds.fetch_add(1, Relaxed);
+            self.port.shared.stats.lock().eager_rounds += 1;
             let live = peers
                 .book
                 .sample_live(self.eager_peers_max, &mut rand::rng());

@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -62,9 +61,9 @@ impl Port {
         let Some((from, bytes)) = arrived else {
             return pending().await;
         };
-        let counters = &self.shared.counters;
-        counters.messages_in.fetch_add(1, Relaxed);
-        counters.bytes_in.fetch_add(bytes.len() as u64, Relaxed);
+        let mut stats = self.shared.stats.lock();
+        stats.messages_in += 1;
+        stats.bytes_in += bytes.len() as u64;
         Arrival::Message(from, bytes)
     }
 
@@ -102,7 +101,7 @@ impl Port {
 
     /// Blames the sender of a rejected message, because no honest node sends or forwards one.
     pub(super) fn reject(&self, from: &NodeRun, error: &MessageError) {
-        self.shared.counters.add_faults(error.fault(), 1);
+        self.shared.stats.lock().faults.add(error.fault(), 1);
         let mut causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
         self.links
             .blame(from, &format!("bad gossip: {}", causes.join(": ")));
@@ -112,7 +111,7 @@ impl Port {
     pub(super) fn note(&mut self, from: &NodeRun, dropped: [u64; Fault::ALL.len()], now: Instant) {
         let faults = Fault::ALL.into_iter().zip(dropped);
         for (fault, times) in faults.filter(|(_, times)| *times > 0) {
-            self.shared.counters.add_faults(fault, times);
+            self.shared.stats.lock().faults.add(fault, times);
             if self.warned_at.is_none_or(|at| now >= at + WARN_INTERVAL) {
                 self.warned_at = Some(now);
                 warn!(
@@ -124,12 +123,12 @@ impl Port {
     }
 
     fn count(&self, bytes: usize, is_sent: bool) {
-        let counters = &self.shared.counters;
-        if !is_sent {
-            counters.messages_dropped.fetch_add(1, Relaxed);
+        let mut stats = self.shared.stats.lock();
+        if is_sent {
+            stats.messages_out += 1;
+            stats.bytes_out += bytes as u64;
         } else {
-            counters.messages_out.fetch_add(1, Relaxed);
-            counters.bytes_out.fetch_add(bytes as u64, Relaxed);
+            stats.messages_dropped += 1;
         }
     }
 }

@@ -8,12 +8,13 @@ use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::Instant;
 
 use crate::limits::ReachedLimits;
-use crate::stats::Counters;
+use crate::stats::Stats;
 
 /// State that the gossip task shares with the handles of a membership.
 #[derive(Debug, Default)]
 pub(crate) struct GossipShared {
-    pub(crate) counters: Counters,
+    /// The counters. Whatever the view shows stays 0 here.
+    pub(crate) stats: Mutex<Stats>,
     pub(crate) limits: ReachedLimits,
     /// The version of this node's gossip state.
     pub(crate) version: AtomicU64,

@@ -105,7 +105,7 @@ pub(crate) async fn explain(
     limit: Duration,
 ) -> Explanation {
     let until = Instant::now() + limit;
-    let announced = membership.version().await + membership.last_change();
+    let announced = membership.version() + membership.last_change();
     let others = match &transport {
         Some(transport) => ask(&membership, transport, &scope, &pattern, until).await,
         None => Vec::new(),
