@@ -15,12 +15,11 @@ pub(crate) mod topic_records;
 pub(crate) mod watch;
 pub(crate) mod watch_filter;
 
-use std::cmp::Reverse;
-use std::collections::binary_heap::PeekMut;
-use std::collections::{BTreeMap, BinaryHeap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use itertools::Itertools;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 
 use crate::members::entry::{MemberEntry, TopicKey};
@@ -276,44 +275,29 @@ impl View {
         scope: Option<&Scope>,
         count_max: usize,
     ) -> Vec<TopicSummary> {
-        // Each list is sorted. So the next topic is always the first remaining one of some list.
-        let (mut lists, mut next) = (Vec::new(), BinaryHeap::new());
-        for node in self.all() {
-            for mut rest in node.members.topics_after(after.as_ref()) {
-                if let Some((topic, members)) = rest.next() {
-                    next.push(Reverse((topic, members.len(), lists.len())));
-                    lists.push((rest, Arc::ptr_eq(node, &self.local)));
-                }
+        let lists = self.all().flat_map(|node| {
+            let is_local = Arc::ptr_eq(node, &self.local);
+            let lists = node.members.topics_after(after.as_ref());
+            lists.map(|list| list.map(move |(topic, members)| (topic, members.len(), is_local)))
+        });
+        // Each list is sorted, and keys sort by scope first.
+        let entries = lists.kmerge().chunk_by(|(topic, ..)| *topic);
+        let in_scope = entries
+            .into_iter()
+            .take_while(|(topic, _)| scope.is_none_or(|scope| topic.scope == *scope));
+        let summaries = in_scope.take(count_max).map(|(topic, of_nodes)| {
+            let (members, local) = of_nodes.fold((0, 0), |(all, local), (_, count, is_local)| {
+                (all + count, if is_local { count } else { local })
+            });
+            let TopicKey { scope, pattern } = topic.clone();
+            TopicSummary {
+                scope,
+                pattern,
+                members,
+                local,
             }
-        }
-        let mut page: Vec<TopicSummary> = Vec::new();
-        while let Some(mut first) = next.peek_mut() {
-            let Reverse((topic, members, list)) = *first;
-            let (rest, is_local) = &mut lists[list];
-            if scope.is_some_and(|scope| topic.scope != *scope) {
-                break;
-            }
-            let local = if *is_local { members } else { 0 };
-            let is_full = page.len() == count_max;
-            match page.last_mut() {
-                Some(last) if (&last.scope, &last.pattern) == (&topic.scope, &topic.pattern) => {
-                    last.members += members;
-                    last.local += local;
-                }
-                _ if is_full => break,
-                _ => page.push(TopicSummary {
-                    scope: topic.scope.clone(),
-                    pattern: topic.pattern.clone(),
-                    members,
-                    local,
-                }),
-            }
-            match rest.next() {
-                Some((topic, members)) => *first = Reverse((topic, members.len(), list)),
-                None => drop(PeekMut::pop(first)),
-            }
-        }
-        page
+        });
+        summaries.collect()
     }
 
     /// Returns the number of members of a topic or pattern. It may be zero.

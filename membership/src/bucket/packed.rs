@@ -10,8 +10,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::bucket::id_codec::{IdBase, IdCodec};
 use crate::bucket::name_table::{NUMBERS, NameTable};
@@ -49,13 +48,13 @@ pub(crate) fn pack(bucket: &Bucket, mut number: impl FnMut(&AgentName) -> u16) -
     }
     let mut bytes = Vec::with_capacity(1 + bucket.packed_bytes());
     bytes.push(FORMAT);
-    bytes = append(bucket.id_base(), bytes);
+    append(bucket.id_base(), &mut bytes);
     for topic in bucket.topics() {
         let members = &*topic.members;
-        bytes = append((&topic.scope, &topic.pattern, members.len()), bytes);
+        append((&topic.scope, &topic.pattern, members.len()), &mut bytes);
         let mut codec = IdCodec::new(bucket.id_base());
         for member in members {
-            bytes = append_member(member, &mut codec, &mut number, bytes);
+            append_member(member, &mut codec, &mut number, &mut bytes);
         }
     }
     BASE64.encode(bytes)
@@ -116,23 +115,26 @@ fn take_topic(
     })
 }
 
+/// Appends a value in postcard.
+pub(crate) fn append(value: impl Serialize, bytes: &mut Vec<u8>) {
+    postcard::to_extend(&value, bytes).expect("names, ids and numbers are plain data");
+}
+
 fn append_member(
     entry: &MemberEntry,
     codec: &mut IdCodec,
     number: &mut impl FnMut(&AgentName) -> u16,
-    bytes: Vec<u8>,
-) -> Vec<u8> {
-    let mut bytes = match codec.encode(entry.member) {
+    bytes: &mut Vec<u8>,
+) {
+    match codec.encode(entry.member) {
         Some((later_ms, number)) => append((later_ms << 1, number), bytes),
         None => append((OTHER, entry.member.to_bytes()), bytes),
-    };
+    }
     let number = entry.profile.agent.as_ref().map_or(0, number);
-    let Some(texts) = entry.profile.packed_texts() else {
-        bytes.extend(number.to_le_bytes());
-        return bytes;
-    };
-    bytes.extend((number | HAS_MORE).to_le_bytes());
-    append(texts, bytes)
+    match entry.profile.packed_texts() {
+        Some(texts) => append(((number | HAS_MORE).to_le_bytes(), texts), bytes),
+        None => bytes.extend(number.to_le_bytes()),
+    }
 }
 
 fn take_member(
@@ -174,18 +176,12 @@ fn take_metadata(rest: &mut &[u8]) -> Result<Metadata, UnpackError> {
 }
 
 fn take_queue(rest: &mut &[u8]) -> Result<Option<QueueGroup>, UnpackError> {
-    let name: &str;
-    (name, *rest) = postcard::take_from_bytes(rest).or(Err(UnpackError::Record))?;
+    let name: &str = take(rest)?;
     let group = (!name.is_empty()).then(|| QueueGroup::parse(name));
     group.transpose().map_err(UnpackError::Queue)
 }
 
-fn append(record: impl Serialize, mut bytes: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(&record, &mut bytes).expect("names, ids and numbers are plain data");
-    bytes
-}
-
-fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, UnpackError> {
+fn take<'a, T: Deserialize<'a>>(rest: &mut &'a [u8]) -> Result<T, UnpackError> {
     let (taken, left) = postcard::take_from_bytes(rest).or(Err(UnpackError::Record))?;
     *rest = left;
     Ok(taken)
@@ -389,16 +385,21 @@ mod tests {
         assert!(bucket.packed_bytes() < 6_100, "{}", bucket.packed_bytes());
     }
 
+    fn appended(value: impl Serialize, mut bytes: Vec<u8>) -> Vec<u8> {
+        append(value, &mut bytes);
+        bytes
+    }
+
     #[test]
     fn malformed_buckets_are_refused() {
         let id = |n: u8| [&[1][..], &[n; 16], &[0, 0]].concat();
         let relative = |later: u8, number: u8| vec![later, number, 0, 0];
-        let is = |json: &str, queue: &str| append((json, queue), vec![0, 0, 0, 0x80]);
+        let is = |json: &str, queue: &str| appended((json, queue), vec![0, 0, 0, 0x80]);
         let says = |json: &str| is(json, "");
         let text = |records: &[(&str, Vec<Vec<u8>>)]| {
-            let bytes = append(Some((5_u64, 9_u64)), vec![FORMAT]);
+            let bytes = appended(Some((5_u64, 9_u64)), vec![FORMAT]);
             let bytes = records.iter().fold(bytes, |bytes, (topic, members)| {
-                let head = append((Scope::default(), topic, members.len()), bytes);
+                let head = appended((Scope::default(), topic, members.len()), bytes);
                 [head, members.concat()].concat()
             });
             BASE64.encode(bytes)

@@ -1,10 +1,10 @@
-use std::cmp::Ordering;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::slice;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use itertools::{EitherOrBoth, Itertools};
 
 use crate::MemberId;
 use crate::members::entry::MemberEntry;
@@ -101,19 +101,10 @@ impl MemberList {
             let pairs = old.diff(new).map(both_sides);
             return Box::new(pairs.map(|(member, old, new)| (*member, old, new)));
         }
-        let entries = |list: Option<&'a Self>| list.into_iter().flat_map(Self::iter).peekable();
-        let mut old = entries(old);
-        let mut new = entries(new);
-        let pairs = std::iter::from_fn(move || {
-            let order = match (old.peek(), new.peek()) {
-                (Some(old), Some(new)) => old.member.cmp(&new.member),
-                (Some(_), None) => Ordering::Less,
-                (None, _) => Ordering::Greater,
-            };
-            let before = old.next_if(|_| order.is_le());
-            let after = new.next_if(|_| order.is_ge());
-            Some((before.or(after)?.member, before, after))
-        });
+        let [old, new] = [old, new].map(|list| list.into_iter().flat_map(Self::iter));
+        let pairs = old.merge_join_by(new, |old, new| old.member.cmp(&new.member));
+        let pairs = pairs.map(EitherOrBoth::left_and_right);
+        let pairs = pairs.filter_map(|(old, new)| Some((old.or(new)?.member, old, new)));
         Box::new(pairs.filter(|(_, old, new)| old != new))
     }
 

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bucket::packed::append;
 use crate::members::entry::{Change, Profile, TopicKey};
 use crate::names::member_id::{NUMBER_MAX, UNIX_MS_MAX};
 use crate::{AgentName, MemberId, Metadata, Pattern, QueueGroup, Scope};
@@ -95,9 +96,10 @@ impl Encoder {
         kind: Kind,
         entries: impl IntoIterator<Item = (&'a TopicKey, MemberId, Option<&'a Profile>)>,
     ) -> Vec<u8> {
-        let mut message = append(&kind, Vec::with_capacity(SHORT_MESSAGE_BYTES));
+        let mut message = Vec::with_capacity(SHORT_MESSAGE_BYTES);
+        append(kind, &mut message);
         for (topic, member, profile) in entries {
-            message = self.append(topic, member, profile, message);
+            append(self.entry(topic, member, profile), &mut message);
             if message.len() >= FULL_MESSAGE_BYTES {
                 break;
             }
@@ -108,13 +110,12 @@ impl Encoder {
         message
     }
 
-    fn append(
+    fn entry<'a>(
         &mut self,
-        topic: &TopicKey,
+        topic: &'a TopicKey,
         member: MemberId,
-        profile: Option<&Profile>,
-        message: Vec<u8>,
-    ) -> Vec<u8> {
+        profile: Option<&'a Profile>,
+    ) -> Entry<'a> {
         let before = self.previous.topic.as_ref();
         let has_same_scope = before.is_some_and(|before| before.scope == topic.scope);
         let pattern = topic.pattern.as_str();
@@ -140,7 +141,7 @@ impl Encoder {
             self.previous.topic = Some(topic.clone());
         }
         self.previous.member = Some(member);
-        append(&entry, message)
+        entry
     }
 
     fn agent<'a>(&mut self, name: Option<&'a AgentName>) -> Agent<'a> {
@@ -250,11 +251,6 @@ impl Context {
     fn id_parts(&self) -> Option<(u64, u16, u64)> {
         self.member?.parts()
     }
-}
-
-fn append(value: &impl Serialize, mut bytes: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, &mut bytes).expect("names, ids and numbers are plain data");
-    bytes
 }
 
 /// A message takes no further entry once it has this length. An entry has less than 6 KiB.

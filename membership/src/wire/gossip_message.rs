@@ -122,9 +122,7 @@ impl GossipMessage {
         } else if from.text()? != cluster {
             return Err(MessageError::Cluster);
         }
-        if from.left() > 0 {
-            return Err(MessageError::Trailing(from.left()));
-        }
+        from.finish()?;
         Ok(Self {
             kind,
             range,

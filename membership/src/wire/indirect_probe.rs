@@ -38,10 +38,7 @@ impl IndirectProbe {
                 kind => kind == 1,
             },
         };
-        match from.left() {
-            0 => Ok(probe),
-            left => Err(MessageError::Trailing(left)),
-        }
+        from.finish().map(|()| probe)
     }
 
     pub(crate) fn write(&self) -> Vec<u8> {

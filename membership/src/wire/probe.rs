@@ -66,10 +66,7 @@ impl Probe {
         let count = from.byte()?;
         let suspect = |_| NodeId::parse(from.text()?).map_err(MessageError::Name);
         let suspects = (0..count).map(suspect).collect::<Result<_, _>>()?;
-        match from.left() {
-            0 => Ok(Self { summary, suspects }),
-            left => Err(MessageError::Trailing(left)),
-        }
+        from.finish().map(|()| Self { summary, suspects })
     }
 
     pub(crate) fn write(&self) -> Vec<u8> {

@@ -17,6 +17,11 @@ impl<'a> Reader<'a> {
         self.0.len()
     }
 
+    /// Checks that nothing follows the end of a message.
+    pub(crate) fn finish(&self) -> Result<(), MessageError> {
+        self.0.is_empty().ok_or(MessageError::Trailing(self.left()))
+    }
+
     pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], MessageError> {
         self.0.split_off(..count).ok_or(MessageError::CutShort)
     }
