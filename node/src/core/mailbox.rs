@@ -98,9 +98,6 @@ impl Subscriber {
     }
 }
 
-/// The deliveries that an inbox has taken from its mailbox.
-pub(crate) type Deliveries = Taken<Addressee, Arc<Message>>;
-
 /// The queue between the broker and the one [`Inbox`](crate::Inbox) that receives. The broker
 /// pushes from any thread and never waits. Publishers take turns in the queue.
 ///
@@ -320,7 +317,7 @@ impl Mailbox {
 
     /// Takes the next deliveries, with at most `max` messages. Takes fewer if they are long, and
     /// none if the queue is empty. `into` is empty. Returns whether more deliveries wait.
-    pub(crate) fn take(&self, into: &mut Deliveries, max: usize) -> Result<bool, RecvError> {
+    pub(crate) fn take(&self, into: &mut Taken, max: usize) -> Result<bool, RecvError> {
         let mut state = self.state.lock();
         if !state.queue.has_next() {
             return state.end().map_or(Ok(false), Err);
@@ -502,9 +499,9 @@ mod tests {
 
     /// Returns what the subscriber gets: the contents of messages, and losses as `-n`.
     fn take(subscriber: &Subscriber, max: usize) -> Result<Vec<String>, RecvError> {
-        let mut taken = Deliveries::default();
+        let mut taken = Taken::default();
         subscriber.mailbox.take(&mut taken, max)?;
-        let show = |next: Next<_, Arc<Message>>| match next {
+        let show = |next: Next| match next {
             Next::Message(_, message) => String::from_utf8(message.payload.to_vec()).unwrap(),
             Next::Missed(count) => format!("-{count}"),
         };

@@ -14,8 +14,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use crate::core::access::grant::Grant;
 use crate::core::broker::{Broker, parcels};
 use crate::core::mailbox::delivery::{Delivery, RecvError};
-use crate::core::mailbox::runs::Next;
-use crate::core::mailbox::{Deliveries, Mailbox, can_be_handed_over};
+use crate::core::mailbox::runs::{Next, Taken};
+use crate::core::mailbox::{Mailbox, can_be_handed_over};
 use crate::core::registry::SessionId;
 use crate::features::Features;
 use crate::features::history::followers::Followers;
@@ -55,7 +55,7 @@ pub struct Inbox {
     /// Wakes the task when a follower stops waiting.
     alarm: Option<Pin<Box<Sleep>>>,
     /// Deliveries that were taken from the mailbox and not received yet.
-    batch: Deliveries,
+    batch: Taken,
     /// Whether the last batch suggests a flood that the agent reads as fast as it comes.
     keeps_pace: bool,
     broker: Arc<Broker>,
@@ -80,7 +80,7 @@ impl Inbox {
             history_turns: HISTORY_TURNS,
 
             alarm: None,
-            batch: Deliveries::default(),
+            batch: Taken::default(),
             keeps_pace: false,
             broker: Arc::clone(broker),
             features: Arc::clone(features),
@@ -245,7 +245,7 @@ impl Drop for Inbox {
         let mut lost = self.mailbox.end(RecvError::Ended);
         let mut routes = None;
         for waiting in self.batch.messages.take_all() {
-            let (queue, message) = (waiting.label.queue, waiting.item);
+            let (queue, message) = (waiting.to.queue, waiting.item);
             match queue.filter(|_| can_be_handed_over(&message)) {
                 Some(queue) => {
                     let routes = routes.get_or_insert_with(|| self.broker.routes(&self.scope));

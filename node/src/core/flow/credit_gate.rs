@@ -189,7 +189,8 @@ mod tests {
     use super::*;
     use crate::config::Count;
     use crate::core::mailbox::publisher_id::PublisherId;
-    use crate::core::mailbox::{Deliveries, Mailbox, MailboxConfig, PushOutcome, Subscriber};
+    use crate::core::mailbox::runs::Taken;
+    use crate::core::mailbox::{Mailbox, MailboxConfig, PushOutcome, Subscriber};
     use crate::core::message::Message;
     use crate::core::registry::SessionId;
 
@@ -268,7 +269,7 @@ mod tests {
 
         let giving = Arc::clone(&gate).give(started);
         let emptied = async {
-            mailbox.take(&mut Deliveries::default(), 1).unwrap();
+            mailbox.take(&mut Taken::default(), 1).unwrap();
             while count() > 0 {
                 tokio::task::yield_now().await;
             }

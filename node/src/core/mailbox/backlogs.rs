@@ -11,14 +11,14 @@ use slab::Slab;
 use super::budget_charge::MESSAGE_BYTES;
 use super::max_heap::MaxHeap;
 use super::publisher_id::PublisherId;
-use super::runs::{Item, Portion, Runs, Waiting};
+use super::runs::{Portion, Runs, Waiting};
 
-/// Messages by publisher, each with a label `L`. They have no bounds; the mailbox sets them.
-#[derive(Debug)]
-pub(super) struct Backlogs<L, T> {
+/// Messages by publisher, each with its addressee. They have no bounds; the mailbox sets them.
+#[derive(Debug, Default)]
+pub(super) struct Backlogs {
     /// The backlogs of publishers with waiting messages, and a few empty ones, because
     /// most publishers come back.
-    backlogs: Slab<Backlog<L, T>>,
+    backlogs: Slab<Backlog>,
     places: HashMap<PublisherId, usize>,
     /// The backlog that received the last message, which usually receives the next one too.
     last: usize,
@@ -32,9 +32,9 @@ pub(super) struct Backlogs<L, T> {
 
 /// The waiting messages of one publisher.
 #[derive(Debug)]
-struct Backlog<L, T> {
+struct Backlog {
     source: PublisherId,
-    waiting: Runs<L, T>,
+    waiting: Runs,
     /// Their bytes, and a fixed cost for each, so that many small messages take turns too.
     cost: usize,
     /// The bytes left in its current turn. A negative value is a debt.
@@ -45,14 +45,9 @@ struct Backlog<L, T> {
     is_in_turns: bool,
 }
 
-impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
+impl Backlogs {
     /// Counts messages of a publisher, with their bytes. The caller adds them to the returned list.
-    pub(super) fn grow(
-        &mut self,
-        source: PublisherId,
-        count: usize,
-        bytes: usize,
-    ) -> &mut Runs<L, T> {
+    pub(super) fn grow(&mut self, source: PublisherId, count: usize, bytes: usize) -> &mut Runs {
         let place = match self.find(source) {
             Some(place) => place,
             None => self.add(source),
@@ -75,7 +70,7 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
     }
 
     /// Moves messages to a list in the order of their turns, until the portion is full.
-    pub(super) fn move_to(&mut self, to: &mut Runs<L, T>, portion: &mut Portion) {
+    pub(super) fn move_to(&mut self, to: &mut Runs, portion: &mut Portion) {
         while !portion.is_full()
             && let Some(place) = self.next_turn()
         {
@@ -92,15 +87,15 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
         }
     }
 
-    pub(super) fn pop_of_longest(&mut self) -> Option<Waiting<L, T>> {
+    pub(super) fn pop_of_longest(&mut self) -> Option<Waiting> {
         let place = self.longest.first()?;
         let first = self.backlogs[place].waiting.pop()?;
-        self.count_out(place, first.item.bytes() + MESSAGE_BYTES);
+        self.count_out(place, first.item.size_bytes() + MESSAGE_BYTES);
         Some(first)
     }
 
     /// Removes all messages, in no particular order.
-    pub(super) fn take_all(&mut self) -> Vec<Waiting<L, T>> {
+    pub(super) fn take_all(&mut self) -> Vec<Waiting> {
         let mut all = Vec::new();
         for place in self.turns.drain(..) {
             let backlog = &mut self.backlogs[place];
@@ -120,7 +115,7 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
     }
 
     fn find(&self, source: PublisherId) -> Option<usize> {
-        let is_match = |backlog: &Backlog<L, T>| backlog.source == source;
+        let is_match = |backlog: &Backlog| backlog.source == source;
         match self.backlogs.get(self.last) {
             Some(last) if is_match(last) => Some(self.last),
             _ => self.places.get(&source).copied(),
@@ -197,19 +192,6 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
     }
 }
 
-impl<L, T> Default for Backlogs<L, T> {
-    fn default() -> Self {
-        Self {
-            backlogs: Slab::new(),
-            places: HashMap::new(),
-            last: 0,
-            turns: VecDeque::new(),
-            longest: MaxHeap::default(),
-            round: 0,
-        }
-    }
-}
-
 /// The bytes that a publisher may deliver in one turn.
 const TURN: isize = 64 << 10;
 /// The rounds that pass when the queue becomes empty. They are enough to pay off any
@@ -223,10 +205,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::core::mailbox::runs::{addressee, message};
     use crate::core::registry::SessionId;
-
-    /// Messages that are labelled with their publisher.
-    type Labelled = Backlogs<usize, usize>;
 
     fn source(publisher: usize) -> PublisherId {
         PublisherId::local(SessionId::new(publisher as u64))
@@ -236,20 +216,21 @@ mod tests {
         bytes + MESSAGE_BYTES
     }
 
-    impl Labelled {
+    impl Backlogs {
+        /// Adds a message whose addressee has the number of the publisher.
         fn push(&mut self, publisher: usize, bytes: usize) {
             let waiting = self.grow(source(publisher), 1, bytes);
-            waiting.extend(publisher, 0, [bytes].into_iter());
+            waiting.extend(addressee(publisher), 0, [message(bytes)].into_iter());
         }
 
-        fn pop(&mut self) -> Option<Waiting<usize, usize>> {
+        fn pop(&mut self) -> Option<Waiting> {
             let mut taken = Runs::default();
             self.move_to(&mut taken, &mut Portion::new(1, usize::MAX, 0));
             taken.pop()
         }
 
         fn next(&mut self) -> usize {
-            self.pop().expect("there is more").label
+            self.pop().expect("there is more").to.tag as usize
         }
     }
 
@@ -258,7 +239,7 @@ mod tests {
         fn the_longest_backlog_loses_and_few_empty_ones_stay(
             steps in prop::collection::vec((0_u8..6, 0_usize..40, 0_usize..200_000), 1..300),
         ) {
-            let (mut turns, mut costs) = (Labelled::default(), [0; 40]);
+            let (mut turns, mut costs) = (Backlogs::default(), [0; 40]);
             for (step, publisher, bytes) in steps {
                 match step {
                     0..3 => {
@@ -266,11 +247,11 @@ mod tests {
                         costs[publisher] += cost(bytes);
                     }
                     3 => if let Some(lost) = turns.pop_of_longest() {
-                        prop_assert!(costs.iter().all(|cost| *cost <= costs[lost.label]));
-                        costs[lost.label] -= cost(lost.item);
+                        prop_assert!(costs.iter().all(|cost| *cost <= costs[lost.to.tag as usize]));
+                        costs[lost.to.tag as usize] -= cost(lost.item.size_bytes());
                     }
                     4 => if let Some(next) = turns.pop() {
-                        costs[next.label] -= cost(next.item);
+                        costs[next.to.tag as usize] -= cost(next.item.size_bytes());
                     }
                     _ => {
                         turns.shrink();
@@ -287,7 +268,7 @@ mod tests {
             taken in 0_usize..100,
             quiet in 0_usize..1_000_000,
         ) {
-            let mut turns = Labelled::default();
+            let mut turns = Backlogs::default();
             for (publisher, (count, bytes)) in backlogs.iter().enumerate() {
                 (0..*count).for_each(|_| turns.push(publisher, *bytes));
             }
@@ -309,7 +290,7 @@ mod tests {
         fn publishers_who_always_have_more_send_the_same_number_of_bytes(
             publishers in prop::collection::vec((1_usize..300_000, any::<bool>()), 2..6),
         ) {
-            let mut turns = Labelled::default();
+            let mut turns = Backlogs::default();
             for (publisher, (bytes, has_backlog)) in publishers.iter().enumerate() {
                 let is_long = *bytes > TURN as usize;
                 for _ in 0..if is_long && !has_backlog { 1 } else { 1_000 } {
@@ -329,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_publishers_debt_is_forgotten_while_others_send() {
-        let mut turns = Labelled::default();
+        let mut turns = Backlogs::default();
         let rounds = 10;
         turns.push(1, rounds * TURN as usize);
         (0..100).for_each(|_| turns.push(2, TURN as usize));
@@ -346,7 +327,7 @@ mod tests {
 
     #[test]
     fn a_flood_from_one_publisher_leaves_little_memory_in_use() {
-        let mut turns = Labelled::default();
+        let mut turns = Backlogs::default();
         (0..100_000).for_each(|_| turns.push(1, 1));
         // The second publisher keeps the mailbox from becoming empty.
         for _ in 0..250_000 {
@@ -360,7 +341,7 @@ mod tests {
     #[test]
     fn a_flood_from_many_publishers_leaves_no_memory_in_use() {
         let flooded = |loses: bool| {
-            let mut turns = Labelled::default();
+            let mut turns = Backlogs::default();
             for publisher in 0..100_000 {
                 turns.push(publisher, 1);
                 if loses && publisher >= 1_000 {

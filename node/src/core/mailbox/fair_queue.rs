@@ -5,22 +5,26 @@
 //! Losses are reported where the messages are missing: directly after the publisher's
 //! last message before them, or at once if there is none.
 
-use super::backlogs::Backlogs;
-use super::publisher_id::PublisherId;
-use super::runs::{Item, Portion, Runs, Taken};
+use std::sync::Arc;
 
-/// Messages in the order of delivery, each with a label `L`. The queue itself has no bounds; the
+use super::backlogs::Backlogs;
+use super::delivery::Addressee;
+use super::publisher_id::PublisherId;
+use super::runs::{Portion, Runs, Taken};
+use crate::core::message::Message;
+
+/// Messages in the order of delivery, each with its addressee. The queue itself has no bounds; the
 /// mailbox sets them.
-#[derive(Debug)]
-pub(crate) struct FairQueue<L, T> {
+#[derive(Debug, Default)]
+pub(crate) struct FairQueue {
     /// All waiting messages, as long as they come from one publisher. That is the usual case. It
     /// needs no turns, so the threads of publisher and subscriber share few cache lines. Without a
     /// `sole_source`, it holds the messages up to the last [kept](PublisherId::KEPT) one. They
     /// precede all backlogs.
-    sole: Runs<L, T>,
+    sole: Runs,
     sole_source: Option<PublisherId>,
     /// Boxed, so that the usual case fits into fewer cache lines.
-    backlogs: Option<Box<Backlogs<L, T>>>,
+    backlogs: Option<Box<Backlogs>>,
     /// The number of waiting messages.
     messages: usize,
     /// The bytes of their payloads and headers.
@@ -35,7 +39,7 @@ pub(crate) struct FairQueue<L, T> {
     marked: usize,
 }
 
-impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
+impl FairQueue {
     pub(crate) fn len(&self) -> usize {
         self.messages
     }
@@ -55,29 +59,30 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
         self.missed > 0 || !self.is_empty()
     }
 
-    /// Adds one or more messages with one label to the backlog of their publisher.
+    /// Adds one or more messages with one addressee to the backlog of their publisher.
     #[inline]
-    pub(crate) fn extend(&mut self, source: PublisherId, label: L, items: &[T]) {
-        let (number, bytes) = (self.pushed, items.iter().map(T::bytes).sum());
-        let waiting = self.grow(source, items.len(), bytes);
-        waiting.extend(label, number, items.iter().cloned());
-    }
-
-    /// Adds one or more messages, each with its label, to the backlog of their publisher.
-    pub(crate) fn append(&mut self, source: PublisherId, items: Vec<(L, T)>) {
-        let (first, bytes) = (
+    pub(crate) fn extend(&mut self, source: PublisherId, to: Addressee, items: &[Arc<Message>]) {
+        let (number, bytes) = (
             self.pushed,
-            items.iter().map(|(_, item)| item.bytes()).sum(),
+            items.iter().map(|item| item.size_bytes()).sum(),
         );
         let waiting = self.grow(source, items.len(), bytes);
-        for ((label, item), number) in items.into_iter().zip(first..) {
-            waiting.extend(label, number, [item].into_iter());
+        waiting.extend(to, number, items.iter().cloned());
+    }
+
+    /// Adds one or more messages, each with its addressee, to the backlog of their publisher.
+    pub(crate) fn append(&mut self, source: PublisherId, items: Vec<(Addressee, Arc<Message>)>) {
+        let first = self.pushed;
+        let bytes = items.iter().map(|(_, item)| item.size_bytes()).sum();
+        let waiting = self.grow(source, items.len(), bytes);
+        for ((to, item), number) in items.into_iter().zip(first..) {
+            waiting.extend(to, number, [item].into_iter());
         }
     }
 
     /// Counts messages of a publisher, with their bytes. The caller adds them to the returned list.
     #[inline]
-    fn grow(&mut self, source: PublisherId, count: usize, bytes: usize) -> &mut Runs<L, T> {
+    fn grow(&mut self, source: PublisherId, count: usize, bytes: usize) -> &mut Runs {
         let is_kept = source == PublisherId::KEPT;
         if is_kept {
             self.end_turns();
@@ -129,13 +134,13 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
     }
 
     /// Drops the oldest message of the longest backlog, if there is one.
-    pub(crate) fn lose_oldest(&mut self) -> Option<T> {
+    pub(crate) fn lose_oldest(&mut self) -> Option<Arc<Message>> {
         let lost = self
             .sole
             .pop()
             .or_else(|| self.backlogs.as_mut()?.pop_of_longest())?;
         self.messages -= 1;
-        self.bytes -= lost.item.bytes();
+        self.bytes -= lost.item.size_bytes();
         self.marked -= usize::from(lost.number < self.mark);
         self.missed += 1 + lost.missed_after;
         Some(lost.item)
@@ -144,7 +149,7 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
     /// Moves the next messages, with the losses around them, until it has moved `max` of them or
     /// `bytes_max` bytes. `into` is empty.
     #[inline]
-    pub(crate) fn take(&mut self, into: &mut Taken<L, T>, max: usize, bytes_max: usize) {
+    pub(crate) fn take(&mut self, into: &mut Taken, max: usize, bytes_max: usize) {
         into.missed = std::mem::take(&mut self.missed);
         let mut portion = Portion::new(max, bytes_max, self.mark);
         self.sole
@@ -159,12 +164,12 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
 
     /// Removes everything, including unreported losses. Returns the messages in the order of their
     /// arrival.
-    pub(crate) fn clear(&mut self) -> impl Iterator<Item = (L, T)> + use<L, T> {
+    pub(crate) fn clear(&mut self) -> impl Iterator<Item = (Addressee, Arc<Message>)> + use<> {
         let mut all = std::mem::take(self);
         all.end_turns();
         all.sole
             .take_all()
-            .map(|waiting| (waiting.label, waiting.item))
+            .map(|waiting| (waiting.to, waiting.item))
     }
 
     /// Marks the messages that wait now, in place of the previous mark.
@@ -187,22 +192,6 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
     }
 }
 
-impl<L, T> Default for FairQueue<L, T> {
-    fn default() -> Self {
-        Self {
-            sole: Runs::default(),
-            sole_source: None,
-            backlogs: None,
-            messages: 0,
-            bytes: 0,
-            missed: 0,
-            pushed: 0,
-            mark: 0,
-            marked: 0,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -211,21 +200,19 @@ mod tests {
 
     use super::*;
     use crate::core::mailbox::runs::Next;
+    use crate::core::mailbox::runs::{addressee, message};
     use crate::core::registry::SessionId;
 
     fn source(publisher: usize) -> PublisherId {
         PublisherId::local(SessionId::new(publisher as u64))
     }
 
-    /// Messages that are labelled with their publisher and its number.
-    type Numbered = FairQueue<(usize, u64), usize>;
-
-    impl<L: Clone + PartialEq> FairQueue<L, usize> {
-        fn push(&mut self, source: PublisherId, bytes: usize, label: L) {
-            self.extend(source, label, &[bytes]);
+    impl FairQueue {
+        fn push(&mut self, source: PublisherId, bytes: usize, tag: usize) {
+            self.extend(source, addressee(tag), &[message(bytes)]);
         }
 
-        fn next(&mut self, max: usize) -> Vec<Next<L, usize>> {
+        fn next(&mut self, max: usize) -> Vec<Next> {
             let mut taken = Taken::default();
             self.take(&mut taken, max, usize::MAX);
             std::iter::from_fn(|| taken.pop()).collect()
@@ -253,14 +240,14 @@ mod tests {
             *number
         }
 
-        fn note(&mut self, next: &Next<(usize, u64), usize>) {
-            match *next {
+        fn note(&mut self, next: &Next) {
+            match next {
                 Next::Missed(count) => self.missed += count,
-                Next::Message((publisher, number), bytes) => {
+                Next::Message(_, message) => {
+                    let (publisher, number) = self.waiting.remove(&message.size_bytes()).unwrap();
                     let before = self.newest.insert(publisher, number);
                     assert!(before < Some(number), "out of order");
                     self.received += 1;
-                    self.waiting.remove(&bytes);
                 }
             }
             // All losses before a received message have been reported.
@@ -278,13 +265,13 @@ mod tests {
         fn each_publishers_messages_leave_in_order_with_losses_in_their_place(
             steps in prop::collection::vec((0_u8..8, 0_usize..40, 0_usize..600), 1..300),
         ) {
-            let (mut turns, mut told) = (Numbered::default(), Told::default());
+            let (mut turns, mut told) = (FairQueue::default(), Told::default());
             for (index, (step, publisher, size)) in steps.into_iter().enumerate() {
                 match step {
                     0..3 => {
                         let number = told.next(publisher);
                         let bytes = size * 300 + index;
-                        turns.push(source(publisher), bytes, (publisher, number));
+                        turns.push(source(publisher), bytes, publisher);
                         told.waiting.insert(bytes, (publisher, number));
                     }
                     3 => {
@@ -292,8 +279,8 @@ mod tests {
                         turns.lose(source(publisher));
                         told.lost.entry(publisher).or_default().push(number);
                     }
-                    4 => if let Some(bytes) = turns.lose_oldest() {
-                        let (publisher, number) = told.waiting.remove(&bytes).unwrap();
+                    4 => if let Some(lost) = turns.lose_oldest() {
+                        let (publisher, number) = told.waiting.remove(&lost.size_bytes()).unwrap();
                         told.lost.entry(publisher).or_default().push(number);
                     }
                     5 => turns.shrink(),
@@ -312,17 +299,20 @@ mod tests {
 
     #[test]
     fn a_mark_separates_earlier_messages_from_later_ones() {
-        let mut turns = Numbered::default();
-        turns.push(source(1), 1, (1, 1));
-        turns.push(source(1), 1 << 20, (1, 2));
-        turns.push(source(2), 1, (2, 1));
+        let mut turns = FairQueue::default();
+        turns.push(source(1), 1, 1);
+        turns.push(source(1), 1 << 20, 2);
+        turns.push(source(2), 1, 3);
         turns.mark();
-        turns.push(source(2), 1, (2, 2));
+        turns.push(source(2), 1, 4);
         assert!(!turns.is_past_mark());
         turns.next(1);
         turns.lose_oldest();
         assert!(!turns.is_past_mark());
-        assert_eq!(turns.next(1), [Next::Missed(1), Next::Message((2, 1), 1)]);
+        assert_eq!(
+            turns.next(1),
+            [Next::Missed(1), Next::Message(addressee(3), message(1))]
+        );
         assert!(turns.is_past_mark());
         assert_eq!(turns.len(), 1);
     }
@@ -330,9 +320,9 @@ mod tests {
     #[test]
     fn a_mark_may_lie_within_a_run() {
         let mut queue = FairQueue::default();
-        queue.extend(source(1), (), &[1, 1, 1]);
+        queue.extend(source(1), addressee(0), &[1, 1, 1].map(message));
         queue.mark();
-        queue.extend(source(1), (), &[1, 1, 1]);
+        queue.extend(source(1), addressee(0), &[1, 1, 1].map(message));
         queue.next(2);
         assert!(!queue.is_past_mark());
         queue.next(3);
@@ -359,7 +349,7 @@ mod tests {
                     let singles: Vec<_> = (0..size).flat_map(|_| single.next(1)).collect();
                     assert_eq!(batched.next(size), singles);
                 }
-                let state = |queue: &FairQueue<_, _>| (queue.messages, queue.bytes, queue.missed, queue.marked);
+                let state = |queue: &FairQueue| (queue.messages, queue.bytes, queue.missed, queue.marked);
                 assert_eq!(state(&batched), state(&single));
             }
         }
@@ -383,8 +373,9 @@ mod tests {
             }
             order.extend(queue.next(usize::MAX));
             assert_eq!((queue.len(), queue.bytes()), (0, 0));
-            let era = |pop: &Next<usize, usize>| match pop {
-                Next::Message(number, _) => {
+            let era = |pop: &Next| match pop {
+                Next::Message(to, _) => {
+                    let number = &(to.tag as usize);
                     (kept.partition_point(|kept| kept < number), kept.contains(number))
                 }
                 Next::Missed(_) => unreachable!("nothing is lost"),

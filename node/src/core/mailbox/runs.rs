@@ -4,29 +4,26 @@
 //! of the list moves from the publisher's processor to the subscriber's, and back.
 
 use std::collections::{VecDeque, vec_deque};
+use std::sync::Arc;
 
 use super::budget_charge::MESSAGE_BYTES;
+use super::delivery::Addressee;
+use crate::core::message::Message;
 
-/// A message in a queue.
-pub(crate) trait Item {
-    /// Returns the bytes of its payload and headers.
-    fn bytes(&self) -> usize;
-}
-
-/// Messages in order, each with a label. The list has no bounds; the mailbox sets them.
-#[derive(Debug)]
-pub(crate) struct Runs<L, T> {
-    items: VecDeque<T>,
+/// Messages in order, each with its addressee. The list has no bounds; the mailbox sets them.
+#[derive(Debug, Default)]
+pub(crate) struct Runs {
+    items: VecDeque<Arc<Message>>,
     /// The runs before the last one. The lengths of all add up to the number of items.
-    earlier: VecDeque<Run<L>>,
+    earlier: VecDeque<Run>,
     /// Usually the only run. It is stored inline, which saves a cache miss.
-    last: Option<Run<L>>,
+    last: Option<Run>,
 }
 
-/// One or more messages with the same label and consecutive numbers, and no loss between them.
+/// One or more messages with the same addressee and consecutive numbers, and no loss between them.
 #[derive(Debug)]
-struct Run<L> {
-    label: L,
+struct Run {
+    to: Addressee,
     len: usize,
     first_number: u64,
     missed_after: u64,
@@ -34,9 +31,9 @@ struct Run<L> {
 
 /// One message with all that the list knows of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Waiting<L, T> {
-    pub(crate) label: L,
-    pub(crate) item: T,
+pub(crate) struct Waiting {
+    pub(crate) to: Addressee,
+    pub(crate) item: Arc<Message>,
     /// The number of messages that the queue got before this one.
     pub(super) number: u64,
     /// The number of messages lost between this one and the next.
@@ -73,12 +70,12 @@ impl Portion {
     }
 }
 
-impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
+impl Runs {
     pub(super) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    pub(crate) fn items(&self) -> vec_deque::Iter<'_, T> {
+    pub(crate) fn items(&self) -> vec_deque::Iter<'_, Arc<Message>> {
         self.items.iter()
     }
 
@@ -86,14 +83,14 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
     #[inline]
     pub(super) fn extend(
         &mut self,
-        label: L,
+        to: Addressee,
         first_number: u64,
-        items: impl ExactSizeIterator<Item = T>,
+        items: impl ExactSizeIterator<Item = Arc<Message>>,
     ) {
         let len = items.len();
         self.items.extend(items);
         self.add_run(Run {
-            label,
+            to,
             len,
             first_number,
             missed_after: 0,
@@ -101,8 +98,8 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
     }
 
     /// Adds a message that was taken from another list.
-    pub(super) fn push(&mut self, waiting: Waiting<L, T>) {
-        self.extend(waiting.label, waiting.number, [waiting.item].into_iter());
+    pub(super) fn push(&mut self, waiting: Waiting) {
+        self.extend(waiting.to, waiting.number, [waiting.item].into_iter());
         self.lose(waiting.missed_after);
     }
 
@@ -114,10 +111,10 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
 
     /// Removes the first message.
     #[inline(always)]
-    pub(super) fn pop(&mut self) -> Option<Waiting<L, T>> {
+    pub(super) fn pop(&mut self) -> Option<Waiting> {
         let run = self.take_run(1)?;
         Some(Waiting {
-            label: run.label,
+            to: run.to,
             item: self.items.pop_front()?,
             number: run.first_number,
             missed_after: run.missed_after,
@@ -129,7 +126,7 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
     #[inline]
     pub(super) fn move_to(
         &mut self,
-        to: &mut Self,
+        into: &mut Self,
         portion: &mut Portion,
         cost_max: usize,
     ) -> usize {
@@ -139,24 +136,24 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
                 break;
             }
             len += 1;
-            cost += item.bytes() + MESSAGE_BYTES;
+            cost += item.size_bytes() + MESSAGE_BYTES;
             portion.len += 1;
-            portion.bytes += item.bytes();
+            portion.bytes += item.size_bytes();
         }
-        to.items.extend(self.items.drain(..len));
+        into.items.extend(self.items.drain(..len));
         while len > 0
             && let Some(run) = self.take_run(len)
         {
             len -= run.len;
             let marked = portion.mark.saturating_sub(run.first_number);
             portion.marked += marked.min(run.len as u64) as usize;
-            to.add_run(run);
+            into.add_run(run);
         }
         cost
     }
 
     /// Removes all messages, in order.
-    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Waiting<L, T>> + use<L, T> {
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Waiting> + use<> {
         let mut all = std::mem::take(self);
         std::iter::from_fn(move || all.pop())
     }
@@ -175,10 +172,10 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
     }
 
     #[inline(always)]
-    fn add_run(&mut self, run: Run<L>) {
-        let goes_on = |last: &&mut Run<L>| {
+    fn add_run(&mut self, run: Run) {
+        let goes_on = |last: &&mut Run| {
             let next_number = last.first_number + last.len as u64;
-            next_number == run.first_number && last.missed_after == 0 && last.label == run.label
+            next_number == run.first_number && last.missed_after == 0 && last.to == run.to
         };
         if let Some(last) = self.last.as_mut().filter(goes_on) {
             last.len += run.len;
@@ -190,13 +187,13 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
 
     /// Removes the first run, or its beginning if it is longer than `len_max`.
     #[inline(always)]
-    fn take_run(&mut self, len_max: usize) -> Option<Run<L>> {
+    fn take_run(&mut self, len_max: usize) -> Option<Run> {
         let run = self.earlier.front_mut().or(self.last.as_mut())?;
         if run.len <= len_max {
             return self.earlier.pop_front().or_else(|| self.last.take());
         }
         let beginning = Run {
-            label: run.label.clone(),
+            to: run.to.clone(),
             len: len_max,
             first_number: run.first_number,
             missed_after: 0,
@@ -207,32 +204,22 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
     }
 }
 
-impl<L, T> Default for Runs<L, T> {
-    fn default() -> Self {
-        Self {
-            items: VecDeque::new(),
-            earlier: VecDeque::new(),
-            last: None,
-        }
-    }
-}
-
 /// Messages and losses that have left the queue of a mailbox, and are not received yet.
-#[derive(Debug)]
-pub(crate) struct Taken<L, T> {
+#[derive(Debug, Default)]
+pub(crate) struct Taken {
     /// The number of lost messages before the first one.
     pub(crate) missed: u64,
-    pub(crate) messages: Runs<L, T>,
+    pub(crate) messages: Runs,
 }
 
-/// A message with its label, or the number of messages lost at this place.
+/// A message with its addressee, or the number of messages lost at this place.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Next<L, T> {
-    Message(L, T),
+pub(crate) enum Next {
+    Message(Addressee, Arc<Message>),
     Missed(u64),
 }
 
-impl<L: Clone + PartialEq, T: Item> Taken<L, T> {
+impl Taken {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.missed == 0 && self.messages.is_empty()
@@ -240,22 +227,13 @@ impl<L: Clone + PartialEq, T: Item> Taken<L, T> {
 
     /// Removes and returns what comes next.
     #[inline(always)]
-    pub(crate) fn pop(&mut self) -> Option<Next<L, T>> {
+    pub(crate) fn pop(&mut self) -> Option<Next> {
         if self.missed > 0 {
             return Some(Next::Missed(std::mem::take(&mut self.missed)));
         }
         let first = self.messages.pop()?;
         self.missed = first.missed_after;
-        Some(Next::Message(first.label, first.item))
-    }
-}
-
-impl<L, T> Default for Taken<L, T> {
-    fn default() -> Self {
-        Self {
-            missed: 0,
-            messages: Runs::default(),
-        }
+        Some(Next::Message(first.to, first.item))
     }
 }
 
@@ -264,16 +242,31 @@ const MESSAGES_KEPT: usize = 1024;
 const RUNS_KEPT: usize = 256;
 
 #[cfg(test)]
+pub(super) use tests::{addressee, message};
+
+#[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
+    use bytes::Bytes;
     use proptest::prelude::*;
+    use tidings_membership::{MemberId, Topic};
 
     use super::*;
 
-    /// In tests, a message is its size.
-    impl Item for usize {
-        fn bytes(&self) -> usize {
-            *self
+    pub(crate) fn addressee(tag: usize) -> Addressee {
+        Addressee {
+            member: MemberId::from_bytes([0; 16]),
+            tag: tag as u64,
+            queue: None,
         }
+    }
+
+    /// Returns a message of this size, up to 1 MiB. All share the memory of their payloads.
+    pub(crate) fn message(bytes: usize) -> Arc<Message> {
+        static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; 1 << 20].into());
+        let topic = Topic::parse("t").unwrap();
+        Arc::new(Message::new(topic, ZEROS.slice(..bytes)))
     }
 
     proptest! {
@@ -282,13 +275,14 @@ mod tests {
             steps in prop::collection::vec((0..8_u8, 1..6_usize, 0..5_usize), 0..200),
         ) {
             let (mut runs, mut single, mut number) = (Runs::default(), VecDeque::new(), 0);
-            for (step, count, item) in steps {
+            for (step, count, bytes) in steps {
                 match step {
                     0..3 => {
-                        let label = step == 0;
-                        runs.extend(label, number, std::iter::repeat_n(item, count));
+                        let (to, item) = (addressee(usize::from(step == 0)), message(bytes));
+                        runs.extend(to.clone(), number, std::iter::repeat_n(item.clone(), count));
                         for _ in 0..count {
-                            single.push_back(Waiting { label, item, number, missed_after: 0 });
+                            let (to, item) = (to.clone(), item.clone());
+                            single.push_back(Waiting { to, item, number, missed_after: 0 });
                             number += 1;
                         }
                     }
@@ -304,11 +298,11 @@ mod tests {
                         let mut portion = Portion::new(count, 7, mark);
                         runs.move_to(&mut to, &mut portion, usize::MAX);
                         let moved: Vec<_> = single.drain(..portion.len).collect();
-                        let bytes = moved.iter().map(|waiting| waiting.item).sum();
+                        let bytes = moved.iter().map(|waiting| waiting.item.size_bytes()).sum();
                         let marked = moved.iter().filter(|waiting| waiting.number < mark).count();
                         prop_assert_eq!((portion.bytes, portion.marked), (bytes, marked));
                         prop_assert!(portion.is_full() || single.is_empty());
-                        let last = moved.last().map_or(0, |last| last.item);
+                        let last = moved.last().map_or(0, |last| last.item.size_bytes());
                         prop_assert!(moved.len() <= count && bytes - last < 7);
                         prop_assert_eq!(to.take_all().collect::<Vec<_>>(), moved);
                     }
@@ -319,13 +313,13 @@ mod tests {
     }
 
     #[test]
-    fn successive_messages_with_one_label_share_a_run() {
+    fn successive_messages_for_one_addressee_share_a_run() {
         let mut runs = Runs::default();
-        (0..1_000).for_each(|number| runs.extend((), number, [1].into_iter()));
+        (0..1_000).for_each(|number| runs.extend(addressee(0), number, [message(1)].into_iter()));
         assert_eq!((runs.items.len(), runs.earlier.capacity()), (1_000, 0));
     }
 
-    impl<L, T> Runs<L, T> {
+    impl Runs {
         pub(in crate::core::mailbox) fn keeps_little_memory(&self) -> bool {
             self.items.capacity() < 2 * MESSAGES_KEPT && self.earlier.capacity() < 2 * RUNS_KEPT
         }

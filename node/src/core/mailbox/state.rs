@@ -9,9 +9,8 @@ use tokio::time::Instant;
 
 use super::budget_charge::{BudgetCharge, MESSAGE_BYTES, STEP_BYTES_MAX};
 use super::config::{MailboxConfig, Overflow};
-use super::delivery::{Addressee, LastTaken, RecvError};
+use super::delivery::{LastTaken, RecvError};
 use super::fair_queue::FairQueue;
-use super::runs::Item;
 use crate::core::flow::backpressure::{Backpressure, QueueFill};
 use crate::core::message::{Message, batch};
 
@@ -21,7 +20,7 @@ pub(crate) type Undelivered = Vec<(QueueGroup, Arc<Message>)>;
 /// The part of a mailbox that its lock protects.
 #[derive(Debug)]
 pub(super) struct State {
-    pub(super) queue: FairQueue<Addressee, Arc<Message>>,
+    pub(super) queue: FairQueue,
     pub(super) charge: BudgetCharge,
     pub(super) closed: Option<RecvError>,
     /// Whether the waiting messages were dropped, so that no later one can be taken either.
@@ -150,13 +149,6 @@ impl State {
         // Replaced routes are freed only later, and must not keep the account open through this mailbox.
         self.charge = BudgetCharge::ended();
         lost
-    }
-}
-
-impl Item for Arc<Message> {
-    #[inline]
-    fn bytes(&self) -> usize {
-        self.size_bytes()
     }
 }
 
