@@ -49,14 +49,7 @@ impl Session {
     /// # Errors
     /// When its rights do not allow it. The refusal is counted and logged.
     pub fn may_work(&self, topics: &Pattern) -> Result<(), Denied> {
-        let target = Target {
-            topics,
-            is_own_job: false,
-        };
-        let counters = &self.state.node.broker.counters;
-        self.state
-            .access
-            .authorise(WORK.needs, Some(target), counters)
+        self.state.authorise(&WORK, Target::of(topics))
     }
 
     /// Returns the size of the largest message that the session may publish, headers included.

@@ -11,7 +11,6 @@ use tokio::time::timeout;
 use super::errors::SubscribeError;
 use super::{Session, SessionState, SubscribeOptions};
 use crate::core::access::compiled_permissions::Target;
-use crate::core::access::permissions::Denied;
 use crate::features::history::cursor::Start;
 use crate::features::history::error::HistoryError;
 use crate::features::history::followers::Followers;
@@ -19,7 +18,7 @@ use crate::features::history::reader::Interest;
 use crate::features::history::requests::HistoryPage;
 use crate::features::history::rules::{Retention, Rule};
 use crate::features::last_values::repair::{MapKind, hand_over_map};
-use crate::features::operations::{CHANGE_HISTORY, Operation, READ_HISTORY};
+use crate::features::operations::{CHANGE_HISTORY, READ_HISTORY};
 
 /// The histories of a session's scope. See [`Session::history`].
 #[derive(Debug, Clone)]
@@ -113,7 +112,7 @@ impl History {
     /// # Errors
     /// As [`keep`](Self::keep), and if none of these topics has a history.
     pub async fn clear(&self, pattern: &Pattern) -> Result<HistoryChange, HistoryError> {
-        self.authorise(&CHANGE_HISTORY, pattern)?;
+        self.0.authorise(&CHANGE_HISTORY, Target::of(pattern))?;
         let node = &self.0.node;
 
         node.features
@@ -158,7 +157,7 @@ impl History {
         start: &Start,
         limit: usize,
     ) -> Result<HistoryPage, HistoryError> {
-        self.authorise(&READ_HISTORY, pattern)?;
+        self.0.authorise(&READ_HISTORY, Target::of(pattern))?;
         let state = &*self.0;
         if !start.is_for(pattern) {
             return Err(HistoryError::ForeignCursor);
@@ -175,7 +174,7 @@ impl History {
         pattern: &Pattern,
         retention: Option<Retention>,
     ) -> Result<HistoryChange, HistoryError> {
-        self.authorise(&CHANGE_HISTORY, pattern)?;
+        self.0.authorise(&CHANGE_HISTORY, Target::of(pattern))?;
         let node = &self.0.node;
         let view = || node.membership.view();
         let histories = &node.features.histories;
@@ -183,17 +182,6 @@ impl History {
             .keep(&self.0.routes.scope, pattern, retention, view)
             .await?;
         Ok(self.tell_peers(had_rule).await)
-    }
-
-    fn authorise(&self, operation: &Operation, topics: &Pattern) -> Result<(), Denied> {
-        let target = Target {
-            topics,
-            is_own_job: false,
-        };
-        let counters = &self.0.node.broker.counters;
-        self.0
-            .access
-            .authorise(operation.needs, Some(target), counters)
     }
 
     async fn tell_peers(&self, had_rule: bool) -> HistoryChange {

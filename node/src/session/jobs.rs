@@ -348,12 +348,7 @@ impl Sight for SessionState {
             topics: &Pattern::from(&job.topic),
             is_own_job: self.is_submitter(job.sender.as_ref()),
         };
-        let counters = &self.node.broker.counters;
-        !self.has_ended()
-            && self
-                .access
-                .authorise(operation.needs, Some(target), counters)
-                .is_ok()
+        !self.has_ended() && self.authorise(operation, target).is_ok()
     }
 
     fn sees_tracebacks(&self) -> bool {

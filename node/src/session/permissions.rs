@@ -7,10 +7,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use tidings_membership::{QueueGroup, Scope};
 
 use super::{Session, SessionState, Subscription};
+use crate::core::access::compiled_permissions::Target;
 use crate::core::access::grant::Disallowed;
 use crate::core::access::handle::{Access, Holder};
 use crate::core::access::permissions::Denied;
 use crate::core::mailbox::delivery::RecvError;
+use crate::features::operations::Operation;
 
 impl Session {
     /// Returns the access of the session.
@@ -38,6 +40,14 @@ impl Session {
             Some(grant) => Box::pin(grant.disallowed()).await,
             None => pending().await,
         }
+    }
+}
+
+impl SessionState {
+    /// Checks that the session has the rights for an operation. A refusal is counted and logged.
+    pub(super) fn authorise(&self, operation: &Operation, on: Target<'_>) -> Result<(), Denied> {
+        let counters = &self.node.broker.counters;
+        self.access.authorise(operation.needs, Some(on), counters)
     }
 }
 

@@ -28,6 +28,14 @@ pub(crate) struct Target<'a> {
     pub(crate) is_own_job: bool,
 }
 
+impl<'a> Target<'a> {
+    /// Returns the target for topics, where no job of the caller is concerned.
+    pub(crate) fn of(topics: &'a Pattern) -> Self {
+        let is_own_job = false;
+        Self { topics, is_own_job }
+    }
+}
+
 impl CompiledPermissions {
     pub(super) fn new(permissions: Permissions) -> Self {
         let Rules { allow, deny } = &permissions.publish;

@@ -1,5 +1,4 @@
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use tidings_membership::{MemberId, Pattern, Topic};
@@ -57,8 +56,7 @@ impl Grant {
         };
         let answers = |allowed| self.replies.answer(topic, allowed, Instant::now());
         let is_answer = rules.permissions.responses.is_some_and(answers);
-        let counter = &self.counters.denied_publish;
-        self.check(is_answer, counter, Denied::Publish, topic.as_str())?;
+        self.check(is_answer, Denied::Publish, topic.as_str())?;
         Ok(true)
     }
 
@@ -81,8 +79,7 @@ impl Grant {
     pub(crate) fn publish_all(&self, pattern: &Pattern) -> Result<(), Denied> {
         let rules = self.access.rules();
         let publishes = rules.is_none_or(|rules| rules.publishes_all(pattern));
-        let counter = &self.counters.denied_publish;
-        self.check(publishes, counter, Denied::Publish, pattern.as_str())
+        self.check(publishes, Denied::Publish, pattern.as_str())
     }
 
     /// Checks whether the session may name this reply topic. A user could otherwise make a responder
@@ -90,8 +87,7 @@ impl Grant {
     pub(crate) fn reply_to(&self, topic: &Topic) -> Result<(), Denied> {
         let user = self.access.user();
         let is_allowed = user.is_none_or(|user| user.owns_inbox(topic.as_str()));
-        let counter = &self.counters.denied_publish;
-        self.check(is_allowed, counter, Denied::ReplyTo, topic.as_str())
+        self.check(is_allowed, Denied::ReplyTo, topic.as_str())
     }
 
     /// Checks whether the session may submit jobs at all.
@@ -99,15 +95,13 @@ impl Grant {
     pub(crate) fn submit(&self, topic: &Topic) -> Result<(), Denied> {
         let rules = self.access.rules();
         let submits = rules.is_none_or(|rules| rules.permissions.submit != Some(false));
-        let counter = &self.counters.denied_publish;
-        self.check(submits, counter, Denied::Submit, topic.as_str())
+        self.check(submits, Denied::Submit, topic.as_str())
     }
 
     /// Checks whether the session may keep a message, or delay or schedule a job.
     pub(crate) fn store(&self, topic: &Topic) -> Result<(), Denied> {
         let is_trusted = self.access.user().is_none();
-        let counter = &self.counters.denied_publish;
-        self.check(is_trusted, counter, Denied::Store, topic.as_str())
+        self.check(is_trusted, Denied::Store, topic.as_str())
     }
 
     /// Checks whether the session may send the node a request with this subject.
@@ -130,8 +124,7 @@ impl Grant {
     /// queue group if one is given.
     pub(crate) fn subscribe(&self, pattern: &Pattern, queue: Option<&str>) -> Result<(), Denied> {
         let subscribes = self.subscribes(pattern, queue);
-        let counter = &self.counters.denied_subscribe;
-        self.check(subscribes, counter, Denied::Subscribe, pattern.as_str())
+        self.check(subscribes, Denied::Subscribe, pattern.as_str())
     }
 
     /// Like [`subscribe`](Self::subscribe), but a refusal is neither counted nor logged.
@@ -150,13 +143,7 @@ impl Grant {
     /// Checks whether the session may work on the jobs of these topics. A refusal is neither counted
     /// nor logged.
     pub(crate) fn work(&self, topics: &Pattern) -> Result<(), Denied> {
-        self.access.permits(
-            &[&[Right::Work]],
-            Target {
-                topics,
-                is_own_job: false,
-            },
-        )
+        self.access.permits(&[&[Right::Work]], Target::of(topics))
     }
 
     /// Records that the session has received a request with this reply topic.
@@ -206,17 +193,11 @@ impl Grant {
     }
 
     /// Counts and logs an action that is not allowed.
-    fn check(
-        &self,
-        is_allowed: bool,
-        counter: &AtomicU64,
-        action: Denied,
-        subject: &str,
-    ) -> Result<(), Denied> {
+    fn check(&self, is_allowed: bool, action: Denied, subject: &str) -> Result<(), Denied> {
         if is_allowed {
             return Ok(());
         }
-        counter.fetch_add(1, Relaxed);
+        action.count(&self.counters);
         info!(identity = self.access.name(), %subject, "refused: {action}");
         Err(action)
     }

@@ -1,6 +1,5 @@
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use arc_swap::{ArcSwap, Guard};
@@ -318,17 +317,7 @@ impl Access {
         let Some(Err(denied)) = self.rules().map(|rules| rules.check(needs, target)) else {
             return Ok(());
         };
-        let counter = match denied {
-            Denied::Publish
-            | Denied::Scope
-            | Denied::ReplyTo
-            | Denied::Submit
-            | Denied::Store
-            | Denied::History => &counters.denied_publish,
-            Denied::Subscribe | Denied::Work => &counters.denied_subscribe,
-            Denied::See | Denied::Describe | Denied::Operate => &counters.denied_view,
-        };
-        counter.fetch_add(1, Relaxed);
+        denied.count(counters);
         let subject = target.map(|on| display(on.topics));
         info!(identity = self.name(), subject, "refused: {denied}");
         Err(denied)
@@ -353,7 +342,7 @@ impl Access {
             Visibility::Scope => scope == Some(home),
             Visibility::Nothing => false,
         };
-        self.check(is_shown, &counters.denied_view, Denied::See)
+        self.check(is_shown, counters, Denied::See)
     }
 
     /// Like [`sees`](Self::sees), for the members of these topics only.
@@ -367,12 +356,9 @@ impl Access {
         if self.user().is_none() {
             return self.sees(home, Some(scope), counters);
         }
-        let target = Target {
-            topics,
-            is_own_job: false,
-        };
+        let target = Target::of(topics);
         let is_shown = scope == home && self.permits(&[&[Right::ViewMembers]], target).is_ok();
-        self.check(is_shown, &counters.denied_view, Denied::See)
+        self.check(is_shown, counters, Denied::See)
     }
 
     /// Whether the identity's permissions let it publish on this topic.
@@ -395,22 +381,22 @@ impl Access {
         counters: &Counters,
     ) -> Result<(), Denied> {
         let is_open = home == scope || self.rules().is_none();
-        self.check(is_open, &counters.denied_publish, Denied::Scope)
+        self.check(is_open, counters, Denied::Scope)
     }
 
     pub(crate) fn describes(&self, topic: &Topic, counters: &Counters) -> Result<(), Denied> {
         let rules = self.rules();
         let describes = rules
             .is_none_or(|rules| !rules.permissions.describes_nothing && rules.publishes(topic));
-        self.check(describes, &counters.denied_view, Denied::Describe)
+        self.check(describes, counters, Denied::Describe)
     }
 
     /// Counts and logs an action that is not allowed, or whose access was withdrawn.
-    fn check(&self, is_allowed: bool, counter: &AtomicU64, action: Denied) -> Result<(), Denied> {
+    fn check(&self, is_allowed: bool, counters: &Counters, action: Denied) -> Result<(), Denied> {
         if is_allowed && !self.is_withdrawn() {
             return Ok(());
         }
-        counter.fetch_add(1, Relaxed);
+        action.count(counters);
         info!(identity = self.name(), "refused: {action}");
         Err(action)
     }

@@ -1,9 +1,12 @@
 use std::fmt;
 use std::str::FromStr;
+use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
 use tidings_bounds::{Count, Time};
 use tidings_membership::{Pattern, TopicError};
+
+use crate::core::stats::Counters;
 
 /// The permissions of a session. The default allows everything, because a program that
 /// embeds a node trusts itself.
@@ -299,4 +302,21 @@ pub enum Denied {
         "this identity may not declare or clear the history of topics; set `history` in its role"
     )]
     History,
+}
+
+impl Denied {
+    /// Counts this refusal in the node's statistics.
+    pub(super) fn count(self, counters: &Counters) {
+        let counter = match self {
+            Self::Publish
+            | Self::Scope
+            | Self::ReplyTo
+            | Self::Submit
+            | Self::Store
+            | Self::History => &counters.denied_publish,
+            Self::Subscribe | Self::Work => &counters.denied_subscribe,
+            Self::See | Self::Describe | Self::Operate => &counters.denied_view,
+        };
+        counter.fetch_add(1, Relaxed);
+    }
 }
