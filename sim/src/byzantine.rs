@@ -190,7 +190,13 @@ impl GossipSender {
 struct IgnoreFrames;
 
 impl Receive for IgnoreFrames {
-    fn frame(&self, _: &Arc<Peer>, _: Incarnation, _: Bytes) -> Result<(), Violation> {
+    fn frames(
+        &self,
+        _: &Arc<Peer>,
+        _: Incarnation,
+        frames: &mut std::slice::Iter<'_, Bytes>,
+    ) -> Result<(), Violation> {
+        frames.for_each(drop);
         Ok(())
     }
 

@@ -265,13 +265,6 @@ impl Peer {
         was_absent
     }
 
-    /// Returns how many frames were taken from a publisher's lane to be sent to this
-    /// incarnation of the peer, including those of other publishers. While the number changes,
-    /// the link makes progress.
-    pub fn frames_taken(&self, publisher: u64) -> u64 {
-        self.lane(publisher).queue.lock().taken
-    }
-
     /// Returns how far a publisher's lane has got.
     pub fn progress(&self, publisher: u64) -> LaneProgress {
         self.lane(publisher).queue.lock().progress(publisher)

@@ -10,40 +10,25 @@ use crate::{Answering, ChangeSink, ChangeSource, Credit, Peer, Pending, Violatio
 /// Receives frames, credit, questions and messages about assured messages. The tasks that read them
 /// from a link call it directly.
 pub trait Receive: Send + Sync + 'static {
-    /// Receives a frame from this incarnation of a peer.
+    /// Receives frames from this incarnation of a peer that have arrived together on one lane. It must
+    /// take at least one, and may leave the others to bound its work. They come again after other
+    /// tasks have run.
     ///
     /// It must not block: the node reads no more of the lane until it returns. Calls for one lane
-    /// come one after another and in order, calls for different lanes at the same time. The frame
-    /// may share up to 64 KiB of memory with others that arrived with it. So copy small frames that
-    /// you keep for long.
+    /// come one after another and in order, calls for different lanes at the same time.
+    ///
+    /// A frame that is [unique](Bytes::is_unique) has a buffer of its own size. Any other frame may share
+    /// up to 64 KiB of memory with others that arrived with it, so a receiver should copy what it stores.
     ///
     /// # Errors
-    /// Return an error if the frame breaks the protocol. The node then closes the link, and
+    /// Return an error if a frame breaks the protocol. The node then closes the link, and
     /// delivers nothing more from it.
-    fn frame(
-        &self,
-        from: &Arc<Peer>,
-        incarnation: Incarnation,
-        frame: Bytes,
-    ) -> Result<(), Violation>;
-
-    /// Receives frames that have arrived together on one lane, like [`frame`](Self::frame). It must
-    /// take at least one, and may leave the others to bound its work. They come again after other
-    /// tasks have run. By default it calls `frame` for each.
-    ///
-    /// A frame that is [unique](Bytes::is_unique) has a buffer of its own size. Any other frame keeps
-    /// whole packets in memory, so a receiver should copy what it stores.
-    ///
-    /// # Errors
-    /// As [`frame`](Self::frame).
     fn frames(
         &self,
         from: &Arc<Peer>,
         incarnation: Incarnation,
         frames: &mut Iter<'_, Bytes>,
-    ) -> Result<(), Violation> {
-        frames.try_for_each(|frame| self.frame(from, incarnation, frame.clone()))
-    }
+    ) -> Result<(), Violation>;
 
     /// Returns a future that is ready when the receiver has room for more frames of this peer, or
     /// `None` if it has room now, as by default.

@@ -269,29 +269,19 @@ impl Transport {
         self.links.link_to(&run.node, run.incarnation).is_some()
     }
 
-    /// Closes the link to a peer that membership calls dead. Queued frames are dropped and counted.
-    /// Further ones are refused until the peer is kept again or comes back by itself.
-    pub fn forget(&self, peer: &NodeId) {
-        self.links.decide(|mesh| mesh.forget(peer, ANY_INCARNATION));
-    }
-
-    /// Like [`forget`](Self::forget), if membership calls this incarnation of a peer dead. The link
-    /// to a later one stays: a node may be back before its death is known. A [dormant](Self::hold)
-    /// link stays too.
-    pub fn forget_run(&self, run: &NodeRun) {
+    /// Closes the link to an incarnation of a peer that membership calls dead. Queued frames are dropped and
+    /// counted. Further ones are refused until the peer is kept again or comes back by itself.
+    ///
+    /// The link to a later incarnation stays: a node may be back before its death is known. A
+    /// [dormant](Self::hold) link stays too.
+    pub fn forget(&self, run: &NodeRun) {
         self.links.forget(run);
     }
 
-    /// Stops sending to a peer that has announced that it leaves. Works like
-    /// [`forget`](Self::forget), but the link stays until the peer closes it. So everything that
+    /// Stops sending to an incarnation of a peer that has announced that it leaves, and to earlier ones. Works
+    /// like [`forget`](Self::forget), but the link stays until the peer closes it. So everything that
     /// the peer has sent still arrives.
-    pub fn departed(&self, peer: &NodeId) {
-        self.links
-            .decide(|mesh| mesh.departed(peer, ANY_INCARNATION));
-    }
-
-    /// Like [`departed`](Self::departed), for this incarnation of a peer and earlier ones.
-    pub fn departed_run(&self, run: &NodeRun) {
+    pub fn departed(&self, run: &NodeRun) {
         self.links
             .decide(|mesh| mesh.departed(&run.node, run.incarnation));
     }
@@ -351,11 +341,6 @@ impl Transport {
             link => Some(peer.info(link.map(|link| link.info()))),
         });
         infos.collect()
-    }
-
-    /// Returns the address of the last dial that brought up no link, and the reason.
-    pub fn last_dial_failure(&self) -> Option<String> {
-        self.links.failures.latest()
     }
 
     /// Returns the reason for the last failed dial of an address.
@@ -514,7 +499,5 @@ fn open_ports(net: &dyn Net, listen: SocketAddr, with_tcp: bool) -> io::Result<P
 
 /// How often a node that may choose its port tries another one, because TCP has the number.
 const PORT_RETRIES: u32 = 8;
-/// No incarnation is later.
-const ANY_INCARNATION: Incarnation = Incarnation::new(u64::MAX);
 /// The time to tell the peers that their links are closed, even if sending takes too long.
 const CLOSE_RESERVE: Duration = Duration::from_millis(200);

@@ -109,15 +109,6 @@ impl Receiver {
 }
 
 impl Receive for Receiver {
-    fn frame(
-        &self,
-        from: &Arc<Peer>,
-        incarnation: Incarnation,
-        frame: Bytes,
-    ) -> Result<(), Violation> {
-        self.frames(from, incarnation, &mut [frame].iter())
-    }
-
     /// Ends the link at the first malformed frame. A peer that sends one is broken or of another
     /// version, and would go on sending them.
     fn frames(

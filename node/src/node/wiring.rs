@@ -133,13 +133,13 @@ pub(crate) fn events(
                     if left {
                         info!(%node, %incarnation, "node has left");
                         assured.node_left(node, incarnation);
-                        transport.departed_run(&run);
+                        transport.departed(&run);
                     } else {
                         match was_held {
                             true => info!(%node, %incarnation, "node is gone, its hold has ended"),
                             false => info!(%node, %incarnation, "node is down"),
                         }
-                        transport.forget_run(&run);
+                        transport.forget(&run);
                     }
                 }
                 // Tickets and the labels of streams receive no messages.

@@ -37,8 +37,13 @@ impl Frames {
 }
 
 impl Receive for Frames {
-    fn frame(&self, _: &Arc<Peer>, _: Incarnation, frame: Bytes) -> Result<(), Violation> {
-        self.received.lock().push(frame);
+    fn frames(
+        &self,
+        _: &Arc<Peer>,
+        _: Incarnation,
+        frames: &mut std::slice::Iter<'_, Bytes>,
+    ) -> Result<(), Violation> {
+        self.received.lock().extend(frames.cloned());
         Ok(())
     }
 

@@ -15,7 +15,13 @@ use crate::support::{hour, identity, loopback, start_transport, until};
 struct Rogue;
 
 impl Receive for Rogue {
-    fn frame(&self, _: &Arc<Peer>, _: Incarnation, _: Bytes) -> Result<(), Violation> {
+    fn frames(
+        &self,
+        _: &Arc<Peer>,
+        _: Incarnation,
+        frames: &mut std::slice::Iter<'_, Bytes>,
+    ) -> Result<(), Violation> {
+        frames.for_each(drop);
         Ok(())
     }
 

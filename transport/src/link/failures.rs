@@ -23,10 +23,4 @@ impl DialFailures {
         let (_, cause) = all.iter().find(|(other, ..)| *other == addr)?;
         Some(cause.clone())
     }
-
-    /// Describes the latest failure of any address.
-    pub(crate) fn latest(&self) -> Option<String> {
-        let all = self.0.lock();
-        all.front().map(|(addr, cause)| format!("{addr}: {cause}"))
-    }
 }

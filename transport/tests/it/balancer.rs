@@ -51,10 +51,10 @@ async fn address_that_led_to_the_node_itself_is_dialled_again() {
         // Some of it is dropped while the address is not dialled.
         let _ = node.transport.gossip(addr, Bytes::from_static(b"hi"));
     };
-    let reason = format!("{addr}: the address leads to this node itself");
+    let reason = "the address leads to this node itself";
     eventually("the node finds itself", || {
         gossip(&a);
-        a.transport.last_dial_failure().as_ref() == Some(&reason)
+        a.transport.dial_failure(addr).as_deref() == Some(reason)
     })
     .await;
     eventually("the node finds the other one", || {

@@ -195,18 +195,23 @@ impl Received {
 }
 
 impl Receive for Received {
-    fn frame(
+    fn frames(
         &self,
         from: &Arc<Peer>,
         incarnation: Incarnation,
-        frame: Bytes,
+        frames: &mut std::slice::Iter<'_, Bytes>,
     ) -> Result<(), Violation> {
-        if frame == UNFIT {
-            return Err(Violation::new("this is unfit"));
+        for frame in frames {
+            if frame == UNFIT {
+                return Err(Violation::new("this is unfit"));
+            }
+            let key = (from.name().to_string(), incarnation);
+            self.frames
+                .lock()
+                .entry(key)
+                .or_default()
+                .push(frame.clone());
         }
-        let mut frames = self.frames.lock();
-        let key = (from.name().to_string(), incarnation);
-        frames.entry(key).or_default().push(frame);
         Ok(())
     }
 

@@ -86,7 +86,7 @@ async fn link_that_outlasts_the_hold_carries_frames_and_reports_the_absence() {
     let (before, transport) = (hub.numbers(), &hub.node.transport);
     hub.cut_and_hold();
     for peer in &hub.peers {
-        transport.forget_run(&peer.run());
+        transport.forget(&peer.run());
         peer.keep(&hub.node);
     }
     assert!(transport.links().is_empty());

@@ -92,7 +92,7 @@ async fn frames_given_up_with_a_link_are_reported_at_both_ends() {
         }
         tokio::task::yield_now().await;
         let closed = b.transport.stats().links_closed;
-        a.transport.forget(&name("b"));
+        a.transport.forget(&b.run());
         eventually("the link is lost", || {
             b.transport.stats().links_closed > closed
         })
@@ -170,7 +170,7 @@ async fn peer_declared_dead_learns_of_the_gap_when_it_returns() {
     let (a, b) = (cluster.start("a"), cluster.start("b"));
     a.keep(&b);
     linked(&a, &b).await;
-    a.transport.forget(&name("b"));
+    a.transport.forget(&b.run());
     eventually("the link is gone", || b.links_up().is_empty()).await;
     let unknown = |reported: &ReportedGaps| reported.inbound.1;
     let (mut at_a, mut at_b) = (ReportedGaps::default(), ReportedGaps::default());
@@ -199,7 +199,7 @@ async fn only_an_unclean_end_of_a_run_leaves_a_gap() {
             b.send(&a, u64::from(n), numbered(n, 20_000));
         }
         if in_order {
-            a.transport.departed(&name("b"));
+            a.transport.departed(&b.run());
             b.transport.close(DEADLINE).await;
             eventually("everything arrives", || a.frames_from(&b).len() == 500).await;
         }
@@ -239,7 +239,7 @@ async fn run_that_left_unheard_is_a_gap_even_if_the_next_run_links_first() {
         let b = Node::start(cluster.identity("b"), config, later());
         b.keep(&a);
         use_all_lanes(&b, INCARNATION.next(), &a).await;
-        a.transport.departed_run(&first);
+        a.transport.departed(&first);
         let gaps = a.link_to(&b).unwrap().unknown_gaps;
         assert_eq!(gaps, u64::from(!was_heard));
     }
@@ -254,7 +254,7 @@ async fn record_of_a_departed_peer_is_dropped_and_its_next_run_loses_nothing() {
         use_all_lanes(&a, INCARNATION, &b).await;
         use_all_lanes(&b, INCARNATION, &a).await;
         let record = std::sync::Arc::downgrade(&a.transport.peer(&name(leaves)));
-        a.transport.departed_run(&b.run());
+        a.transport.departed(&b.run());
         b.transport.close(DEADLINE).await;
         drop(b);
         eventually("the record is dropped", || record.strong_count() == 0).await;
@@ -273,12 +273,12 @@ async fn leaving_node_reports_the_gap_to_a_peer_it_declared_dead() {
     let (a, b) = (cluster.start("a"), cluster.start("b"));
     b.keep(&a);
     linked(&a, &b).await;
-    a.transport.forget(&name("b"));
+    a.transport.forget(&b.run());
     // `b` comes back by itself, and `a` does not declare it known again.
     let redialled = || b.transport.stats().redials > 0 && a.linked(&b) && b.linked(&a);
     eventually("it is there again", redialled).await;
     use_all_lanes(&a, INCARNATION, &b).await;
-    b.transport.departed(&name("a"));
+    b.transport.departed(&a.run());
     a.transport.close(DEADLINE).await;
     let mut reported = ReportedGaps::default();
     reported.follow(&b, |reported| reported.inbound.1).await;

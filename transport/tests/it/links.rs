@@ -66,7 +66,7 @@ async fn a_forgotten_peer_loses_its_link_and_what_was_queued() {
     let (a, b) = (cluster.start("a"), cluster.start("b"));
     a.keep(&b);
     linked(&a, &b).await;
-    a.transport.forget(&name("b"));
+    a.transport.forget(&b.run());
     eventually("both see it", || !a.linked(&b) && !b.linked(&a)).await;
     let refused = a
         .transport
@@ -78,7 +78,11 @@ async fn a_forgotten_peer_loses_its_link_and_what_was_queued() {
     let unreachable = name("z");
     let waiting = a.transport.peer(&unreachable);
     waiting.send(0, &Frame::new(&[], numbered(0, 8))).unwrap();
-    a.transport.forget(&unreachable);
+    a.transport.forget(&NodeRun::new(
+        unreachable,
+        INCARNATION,
+        b.transport.advertise(),
+    ));
     assert_eq!(a.transport.stats().dropped_peer_forgotten, 2);
 
     a.keep(&b);
@@ -98,7 +102,7 @@ async fn leaving_peer_is_read_to_the_end_and_sent_nothing() {
     for n in 0..FRAMES {
         b.send(&a, 0, numbered(n, 1000));
     }
-    a.transport.departed(&name("b"));
+    a.transport.departed(&b.run());
     let refused = a
         .transport
         .peer(&name("b"))
@@ -143,7 +147,7 @@ async fn peer_info_reports_its_link_and_its_queued_and_dropped_frames() {
     let counts = (one.queued_frames, one.dropped_frames, one.lost_frames);
     assert_eq!(counts, (0, 0, 0));
 
-    a.transport.forget(&absent.node);
+    a.transport.forget(&absent);
     assert_eq!(of_absent(), None, "neither kept nor linked");
     a.transport.keep(&absent);
     let info = of_absent().unwrap();
@@ -191,8 +195,12 @@ async fn frames_of_a_peer_that_returns_with_a_lower_incarnation_arrive() {
         ahead.send(&other, 0, numbered(1, 8));
         let received = |run| other.received.from(peer, run).len();
         eventually("its frame arrives", || received(INCARNATION.next()) == 1).await;
+        let run = NodeRun {
+            incarnation: INCARNATION.next(),
+            ..ahead.run()
+        };
         drop(ahead);
-        other.transport.forget(&name(peer));
+        other.transport.forget(&run);
         // The clock of its machine was put back.
         let back = cluster.start(peer);
         other.keep(&back);

@@ -275,7 +275,7 @@ async fn stranger_gets_no_tunnel() {
         stranger
             .node
             .transport
-            .last_dial_failure()
+            .dial_failure(seed.transport.advertise())
             .unwrap_or_default()
     };
     eventually("TLS fails", || {
@@ -328,7 +328,12 @@ async fn tunnel_goes_through_the_proxy_and_a_refusal_names_its_cause() {
         guarded.node
     });
     send_until(&right, &seed, &mut 0, |path| path == LinkPath::Tcp).await;
-    let failure = || wrong.transport.last_dial_failure().unwrap_or_default();
+    let failure = || {
+        wrong
+            .transport
+            .dial_failure(seed.transport.advertise())
+            .unwrap_or_default()
+    };
     eventually("the refusal is reported", || {
         failure().contains("another user or password")
     })

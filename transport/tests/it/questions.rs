@@ -52,7 +52,7 @@ async fn a_question_ends_with_its_link() {
     let asks = ask(&a, &b, HOLD);
     let forgets = async {
         eventually("it is asked", || b.received.unanswered() == 1).await;
-        a.transport.forget(b.transport.name());
+        a.transport.forget(&b.run());
     };
     let (asked, ()) = tokio::join!(asks, forgets);
     assert_eq!(asked, Err(AskError::NoLink));

@@ -197,7 +197,13 @@ mod tests {
     struct Nobody;
 
     impl Receive for Nobody {
-        fn frame(&self, _: &Arc<Peer>, _: Incarnation, _: Bytes) -> Result<(), Violation> {
+        fn frames(
+            &self,
+            _: &Arc<Peer>,
+            _: Incarnation,
+            frames: &mut std::slice::Iter<'_, Bytes>,
+        ) -> Result<(), Violation> {
+            frames.for_each(drop);
             Ok(())
         }
 

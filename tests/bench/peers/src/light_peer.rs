@@ -183,7 +183,13 @@ impl Links for Outbound {
 }
 
 impl Receive for Receiver {
-    fn frame(&self, _: &Arc<Peer>, _: Incarnation, _: Bytes) -> Result<(), Violation> {
+    fn frames(
+        &self,
+        _: &Arc<Peer>,
+        _: Incarnation,
+        frames: &mut std::slice::Iter<'_, Bytes>,
+    ) -> Result<(), Violation> {
+        frames.for_each(drop);
         Ok(())
     }
 
