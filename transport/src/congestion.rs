@@ -1,9 +1,8 @@
 //! The choice of a link's congestion controller, which decides how many bytes may be in the network.
 
 mod adaptive;
-pub(crate) mod single_start;
+mod adjusted;
 mod spare_packet;
-mod with_spare;
 
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use quinn::congestion::{BbrConfig, ControllerFactory, CubicConfig, NewRenoConfig
 use serde::{Deserialize, Serialize};
 
 use adaptive::AdaptiveFactory;
-use with_spare::WithSpareFactory;
+use adjusted::AdjustedFactory;
 
 /// How a link finds the speed of its path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,19 +29,31 @@ pub enum CongestionControl {
 }
 
 impl CongestionControl {
-    /// Returns the factory of controllers that begin with this window.
-    pub(crate) fn factory(self, initial_window: u64) -> Arc<dyn ControllerFactory + Send + Sync> {
-        match self {
-            Self::Adaptive => Arc::new(AdaptiveFactory { initial_window }),
-            Self::Cubic => with_spare(CubicConfig::default().initial_window(initial_window)),
-            Self::Bbr => with_spare(BbrConfig::default().initial_window(initial_window)),
-            Self::NewReno => with_spare(NewRenoConfig::default().initial_window(initial_window)),
+    /// Returns the factory of controllers that begin with this window. If they start singly, they send
+    /// single packets until the first one is acknowledged.
+    pub(crate) fn factory(
+        self,
+        window: u64,
+        starts_singly: bool,
+    ) -> Arc<dyn ControllerFactory + Send + Sync> {
+        let inner: Arc<dyn ControllerFactory + Send + Sync> = match self {
+            Self::Adaptive => Arc::new(AdaptiveFactory {
+                initial_window: window,
+            }),
+            Self::Cubic => Arc::new(CubicConfig::default().initial_window(window).clone()),
+            Self::Bbr => Arc::new(BbrConfig::default().initial_window(window).clone()),
+            Self::NewReno => Arc::new(NewRenoConfig::default().initial_window(window).clone()),
+        };
+        let adds_spare = self != Self::Adaptive;
+        match adds_spare || starts_singly {
+            true => Arc::new(AdjustedFactory {
+                inner,
+                adds_spare,
+                starts_singly,
+            }),
+            false => inner,
         }
     }
-}
-
-fn with_spare<F: Clone>(factory: &F) -> Arc<WithSpareFactory<F>> {
-    Arc::new(WithSpareFactory(Arc::new(factory.clone())))
 }
 
 #[cfg(test)]
@@ -57,7 +68,7 @@ mod tests {
     async fn every_controller_lets_acknowledgements_past_a_full_window() {
         for control in [Adaptive, Cubic, Bbr, NewReno] {
             let now = Instant::now().into_std();
-            let mut controller = control.factory(12_000).build(now, 1_200);
+            let mut controller = control.factory(12_000, false).build(now, 1_200);
             let window = controller.window();
             controller.on_sent(now, window, 0);
             assert_eq!(controller.window(), window, "{control:?}");

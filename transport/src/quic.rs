@@ -11,7 +11,6 @@ use quinn::{
     TransportConfig, VarInt,
 };
 
-use crate::congestion::single_start::SingleStartFactory;
 use crate::net::{Net, WallClock};
 use crate::wire::LANES_MAX;
 use crate::{Config, Local};
@@ -85,8 +84,10 @@ pub(crate) fn repeat_later(limits: &mut TransportConfig, round_trip: Duration) {
 
 /// Makes a link send single packets until the first one is acknowledged.
 pub(crate) fn start_singly(limits: &mut TransportConfig, config: &Config) {
-    let usual = config.congestion_control.factory(INITIAL_WINDOW_BYTES);
-    limits.congestion_controller_factory(Arc::new(SingleStartFactory(usual)));
+    let factory = config
+        .congestion_control
+        .factory(INITIAL_WINDOW_BYTES, true);
+    limits.congestion_controller_factory(factory);
 }
 
 /// Returns the limits of a link, in both directions.
@@ -114,7 +115,10 @@ fn limits(config: &Config, mtu_step_min: u16) -> TransportConfig {
     acknowledgements.max_ack_delay(Some(ACKNOWLEDGEMENT_DELAY));
     limits.ack_frequency_config(Some(acknowledgements));
     limits.datagram_receive_buffer_size(None);
-    limits.congestion_controller_factory(config.congestion_control.factory(INITIAL_WINDOW_BYTES));
+    let factory = config
+        .congestion_control
+        .factory(INITIAL_WINDOW_BYTES, false);
+    limits.congestion_controller_factory(factory);
     limits
 }
 

@@ -86,7 +86,7 @@ impl Adaptive {
             drained_from: None,
             round: Round::new(now),
             base: BaseRoundTrip::new(now),
-            spare: SparePacket::new(),
+            spare: SparePacket::default(),
         }
     }
 

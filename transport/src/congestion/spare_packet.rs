@@ -11,28 +11,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SparePacket {
     /// At least as many bytes as quinn counts as in flight.
     in_flight: u64,
     /// None before the first packet.
     sent_at: Option<Instant>,
-    /// Half a round trip, so that spare packets stay below the rate of the smallest window.
-    pause: Duration,
+    round_trip: Duration,
     /// The spare packets since the last acknowledgement.
     unanswered: u32,
 }
 
 impl SparePacket {
-    pub(super) fn new() -> Self {
-        Self {
-            in_flight: 0,
-            sent_at: None,
-            pause: PAUSE_MIN,
-            unanswered: 0,
-        }
-    }
-
     pub(super) fn record_sent(&mut self, bytes: u64, window: u64) {
         self.in_flight += bytes;
         self.unanswered += u32::from(self.in_flight > window && self.is_due());
@@ -48,7 +38,7 @@ impl SparePacket {
     }
 
     pub(super) fn record_round_trip(&mut self, round_trip: Duration) {
-        self.pause = PAUSE_MIN.max(round_trip / 2);
+        self.round_trip = round_trip;
     }
 
     /// Returns the window, widened by one packet if it is full and nothing was sent for a while.
@@ -61,9 +51,9 @@ impl SparePacket {
     }
 
     fn is_due(&self) -> bool {
-        let pause = self
-            .pause
-            .saturating_mul(2u32.saturating_pow(self.unanswered));
+        // Half a round trip, so that spare packets stay below the rate of the smallest window.
+        let pause = PAUSE_MIN.max(self.round_trip / 2);
+        let pause = pause.saturating_mul(2u32.saturating_pow(self.unanswered));
         self.sent_at.is_some_and(|at| at.elapsed() >= pause)
     }
 }
@@ -78,7 +68,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn full_window_admits_a_packet_after_half_a_round_trip_and_then_ever_later() {
-        let mut spare = SparePacket::new();
+        let mut spare = SparePacket::default();
         spare.record_round_trip(Duration::from_secs(1));
         spare.record_sent(9_000, 4_000);
         for _ in 0..2 {
