@@ -1,5 +1,6 @@
-use std::collections::{HashMap, VecDeque};
+use std::hash::RandomState;
 
+use lru::LruCache;
 use tokio::time::Instant;
 
 use crate::Change;
@@ -11,10 +12,7 @@ use crate::Change;
 /// returns false for earlier times, and clients from before are notified of everything.
 #[derive(Debug)]
 pub(crate) struct RecentChanges {
-    last: HashMap<Change, Instant>,
-    /// One entry for each change. Its time may be too early, because an entry does not move when
-    /// its change occurs again.
-    order: VecDeque<(Instant, Change)>,
+    last: LruCache<Change, Instant, RandomState>,
     changes_max: usize,
     /// Changes that occurred until this time may be missing.
     incomplete_until: Option<Instant>,
@@ -23,8 +21,7 @@ pub(crate) struct RecentChanges {
 impl RecentChanges {
     pub(crate) fn new(changes_max: usize) -> Self {
         Self {
-            last: HashMap::new(),
-            order: VecDeque::new(),
+            last: LruCache::unbounded_with_hasher(RandomState::new()),
             changes_max,
             incomplete_until: None,
         }
@@ -35,11 +32,11 @@ impl RecentChanges {
             *last = now;
             return;
         }
-        if self.last.len() == self.changes_max {
-            self.forget_one();
+        self.last.put(change.clone(), now);
+        if self.last.len() > self.changes_max {
+            let forgotten = self.last.pop_lru().map(|(_, last)| last);
+            self.incomplete_until = self.incomplete_until.max(forgotten);
         }
-        self.last.insert(change.clone(), now);
-        self.order.push_back((now, change.clone()));
     }
 
     /// Records that unknown changes occurred until `now`.
@@ -54,21 +51,7 @@ impl RecentChanges {
 
     /// Returns whether this change is known to have occurred since `since`.
     pub(crate) fn has(&self, change: &Change, since: Instant) -> bool {
-        self.last.get(change).is_some_and(|last| *last >= since)
-    }
-
-    /// Drops the change that has not occurred for the longest time.
-    fn forget_one(&mut self) {
-        while let Some((at, change)) = self.order.pop_front() {
-            let last = self.last[&change];
-            if last == at {
-                self.last.remove(&change);
-                self.incomplete_until = self.incomplete_until.max(Some(last));
-                return;
-            }
-            // An entry moves back at most once for each time that its change has occurred.
-            self.order.push_back((last, change));
-        }
+        self.last.peek(change).is_some_and(|last| *last >= since)
     }
 }
 
@@ -108,6 +91,6 @@ mod tests {
         for _ in 0..100_000 {
             recent.add(&resource(0), begun);
         }
-        assert_eq!(recent.order.len(), 1);
+        assert_eq!(recent.last.len(), 1);
     }
 }

@@ -41,7 +41,7 @@ impl Grant {
         access.rules()?;
         Some(Arc::new(Self {
             access: access.clone(),
-            replies: ReplyPermits::default(),
+            replies: ReplyPermits::new(),
             counters: Arc::clone(counters),
             disallowed: Mutex::default(),
             changed: Notify::new(),

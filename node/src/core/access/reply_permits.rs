@@ -1,5 +1,6 @@
-use std::collections::{BTreeMap, HashMap};
+use std::hash::RandomState;
 
+use lru::LruCache;
 use parking_lot::Mutex;
 use tidings_membership::Topic;
 use tokio::time::Instant;
@@ -10,49 +11,35 @@ use super::permissions::Responses;
 ///
 /// It keeps the newest [`PERMITS_MAX`]. A session that receives more requests before it answers
 /// needs permission to publish on the topics.
-#[derive(Debug, Default)]
-pub(super) struct ReplyPermits(Mutex<Permits>);
-
-#[derive(Debug, Default)]
-struct Permits {
-    by_topic: HashMap<Topic, ReplyPermit>,
-    /// The topics in the order of their last request.
-    by_age: BTreeMap<u64, Topic>,
-    received: u64,
-}
+#[derive(Debug)]
+pub(super) struct ReplyPermits(Mutex<LruCache<Topic, ReplyPermit, RandomState>>);
 
 #[derive(Debug)]
 struct ReplyPermit {
-    number: u64,
     since: Instant,
     answers: usize,
 }
 
 impl ReplyPermits {
-    pub(super) fn received(&self, topic: &Topic, now: Instant) {
+    pub(super) fn new() -> Self {
+        // A bounded cache would allocate all its room at once, for each session.
+        Self(Mutex::new(LruCache::unbounded_with_hasher(
+            RandomState::new(),
+        )))
+    }
+
+    pub(super) fn received(&self, topic: &Topic, since: Instant) {
         let mut permits = self.0.lock();
-        permits.received += 1;
-        let number = permits.received;
-        let reply = ReplyPermit {
-            number,
-            since: now,
-            answers: 0,
-        };
-        if let Some(before) = permits.by_topic.insert(topic.clone(), reply) {
-            permits.by_age.remove(&before.number);
-        }
-        permits.by_age.insert(number, topic.clone());
-        if permits.by_age.len() > PERMITS_MAX
-            && let Some((_, oldest)) = permits.by_age.pop_first()
-        {
-            permits.by_topic.remove(&oldest);
+        permits.put(topic.clone(), ReplyPermit { since, answers: 0 });
+        if permits.len() > PERMITS_MAX {
+            permits.pop_lru();
         }
     }
 
     /// Returns whether the session may send one more answer to this topic, and counts it.
     pub(super) fn answer(&self, topic: &Topic, allowed: Responses, now: Instant) -> bool {
         let mut permits = self.0.lock();
-        let Some(reply) = permits.by_topic.get_mut(topic) else {
+        let Some(reply) = permits.peek_mut(topic) else {
             return false;
         };
         reply.answers += 1;
@@ -60,9 +47,7 @@ impl ReplyPermits {
         if !is_late && reply.answers <= allowed.answers_max.get() {
             return true;
         }
-        let number = reply.number;
-        permits.by_topic.remove(topic);
-        permits.by_age.remove(&number);
+        permits.pop(topic);
         false
     }
 }
@@ -84,7 +69,7 @@ mod tests {
 
     #[test]
     fn answers_to_a_request_are_limited_in_number_and_time() {
-        let (replies, now) = (ReplyPermits::default(), Instant::now());
+        let (replies, now) = (ReplyPermits::new(), Instant::now());
         let allowed = Responses {
             answers_max: Count::of::<2>(),
             expiry: Time::of_ms::<1_000>(),
@@ -107,17 +92,12 @@ mod tests {
 
     #[test]
     fn the_number_of_remembered_requests_is_bounded() {
-        let (replies, now) = (ReplyPermits::default(), Instant::now());
+        let (replies, now) = (ReplyPermits::new(), Instant::now());
         for number in 0..2 * PERMITS_MAX {
             replies.received(&topic(number), now);
             replies.received(&topic(number), now);
         }
-        let permits = replies.0.lock();
-        assert_eq!(
-            (permits.by_topic.len(), permits.by_age.len()),
-            (PERMITS_MAX, PERMITS_MAX)
-        );
-        drop(permits);
+        assert_eq!(replies.0.lock().len(), PERMITS_MAX);
         let answer = |number| replies.answer(&topic(number), Responses::default(), now);
         assert!(!answer(PERMITS_MAX - 1) && answer(PERMITS_MAX) && answer(2 * PERMITS_MAX - 1));
     }
