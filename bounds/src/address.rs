@@ -182,8 +182,6 @@ impl fmt::Display for Address {
 }
 
 impl Scheme {
-    const ALL: [Self; 5] = [Self::Nats, Self::Tls, Self::Http, Self::Https, Self::Ws];
-
     /// Returns the scheme in lower case, without `://`.
     pub fn name(self) -> &'static str {
         match self {
@@ -241,8 +239,7 @@ fn parse(
     let (scheme, rest) = match text.split_once("://") {
         Some((name, rest)) => {
             let is_it = |scheme: &Scheme| scheme.name().eq_ignore_ascii_case(name);
-            let scheme = Scheme::ALL.into_iter().find(is_it);
-            let scheme = scheme.filter(|scheme| rules.schemes.contains(scheme));
+            let scheme = rules.schemes.iter().copied().find(is_it);
             (Some(scheme.ok_or(AddressProblem::Scheme)?), rest)
         }
         None => (default_scheme, text),

@@ -51,7 +51,6 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
         /// The error of the operating system.
-        #[source]
         source: io::Error,
     },
     /// A text does not contain PEM of the expected kind.
@@ -60,7 +59,6 @@ pub enum IdentityError {
         /// The name of the text or file.
         what: String,
         /// The PEM error.
-        #[source]
         source: pem::Error,
     },
     /// A text is PEM but contains no certificate.
@@ -75,7 +73,6 @@ pub enum IdentityError {
         /// The name of the text or file.
         what: String,
         /// The TLS error.
-        #[source]
         source: rustls::Error,
     },
     /// The node's certificate does not name a node and its cluster.
@@ -84,7 +81,6 @@ pub enum IdentityError {
         /// The name of the text or file.
         what: String,
         /// The missing part.
-        #[source]
         source: SubjectError,
     },
     /// The private key does not fit the certificate, or its kind is not supported.
@@ -93,7 +89,6 @@ pub enum IdentityError {
         /// The name of the text or file.
         what: String,
         /// The TLS error.
-        #[source]
         source: rustls::Error,
     },
     /// A file is not a list of revocations.
@@ -102,7 +97,6 @@ pub enum IdentityError {
         /// The name of the text or file.
         what: String,
         /// The parse error.
-        #[source]
         source: RevocationListError,
     },
     /// A revocation list or policy and the certificate name different clusters.
@@ -111,7 +105,6 @@ pub enum IdentityError {
         /// The name of the text or file.
         what: String,
         /// The two clusters.
-        #[source]
         source: ForeignListError,
     },
     /// The content of a text or file is readable, but nodes cannot use it.

@@ -1,11 +1,13 @@
 use std::fmt;
 
+use strum::VariantArray;
+
 /// A fault in a gossip message from a peer.
 ///
 /// For [`Itself`](Self::Itself), [`Room`](Self::Room), [`Certificate`](Self::Certificate) and
 /// [`Pace`](Self::Pace), the node skips a part of the message and accepts the rest. Any other fault
 /// rejects the whole message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray)]
 #[non_exhaustive]
 pub enum Fault {
     /// The message is malformed.
@@ -42,21 +44,7 @@ pub struct Faults([u64; Fault::ALL.len()]);
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 13] = [
-        Self::Format,
-        Self::Size,
-        Self::Cluster,
-        Self::Node,
-        Self::Key,
-        Self::Version,
-        Self::Deletion,
-        Self::Seal,
-        Self::Beat,
-        Self::Itself,
-        Self::Room,
-        Self::Certificate,
-        Self::Pace,
-    ];
+    pub const ALL: [Self; 13] = *Self::VARIANTS.as_array().unwrap();
 
     /// Returns the name that metrics use.
     pub const fn name(self) -> &'static str {

@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use strum::VariantArray;
 use tidings_bounds::RecentCases;
 use tidings_identity::NodeId;
 use tracing::warn;
 
 /// A limit of membership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 #[non_exhaustive]
 pub enum Limit {
     /// The size of a node's own memberships.
@@ -39,12 +40,7 @@ pub(crate) struct ReachedLimits(RecentCases<(Limit, bool), ReachedLimit>);
 
 impl Limit {
     /// All limits.
-    pub const ALL: [Self; 4] = [
-        Self::Memberships,
-        Self::PeerMemberships,
-        Self::Checkpoint,
-        Self::GossipStates,
-    ];
+    pub const ALL: [Self; 4] = *Self::VARIANTS.as_array().unwrap();
 
     /// Returns the name that metrics use.
     pub const fn name(self) -> &'static str {

@@ -145,7 +145,7 @@ impl Handshake {
             Control::Ready => {
                 self.begin(connection, guard, &hello, validity, (send, receive), None)
             }
-            other => Err(ControlError::Unexpected(other.name()).into()),
+            other => Err(ControlError::Unexpected(other.into()).into()),
         }
     }
 
@@ -252,7 +252,7 @@ impl Handshake {
     async fn read_hello(&self, stream: &mut RecvStream) -> Result<Hello, HandshakeError> {
         match Control::read(stream).await? {
             Control::Hello(hello) => Ok(hello),
-            other => Err(ControlError::Unexpected(other.name()).into()),
+            other => Err(ControlError::Unexpected(other.into()).into()),
         }
     }
 

@@ -70,7 +70,6 @@ pub enum StartError {
         /// The address to listen on.
         listen: SocketAddr,
         /// The error of the system.
-        #[source]
         source: io::Error,
     },
     /// Peers cannot dial the address.

@@ -1,7 +1,9 @@
 //! The limited resources of a node. The feature that limits one also explains its shortage.
 
+use strum::VariantArray;
+
 /// A limited resource that a node holds on behalf of its clients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 #[non_exhaustive]
 pub enum Resource {
     /// The bytes in mailboxes, in the buffers of clients and on the way to peers.
@@ -46,27 +48,7 @@ pub enum Resource {
 
 impl Resource {
     /// All resources.
-    pub const ALL: &[Self] = &[
-        Self::WaitingBytes,
-        Self::Sessions,
-        Self::Connections,
-        Self::Memberships,
-        Self::Claims,
-        Self::AssuredMessages,
-        Self::KeptMessages,
-        Self::KeptBytes,
-        Self::Streams,
-        Self::StreamNames,
-        Self::Reads,
-        Self::RemoteReads,
-        Self::Workers,
-        Self::Submissions,
-        Self::Jobs,
-        Self::JobBytes,
-        Self::SerialKeys,
-        Self::LongRequests,
-        Self::Inboxes,
-    ];
+    pub const ALL: &[Self] = Self::VARIANTS;
 
     /// Returns the name that metrics use.
     pub const fn name(self) -> &'static str {

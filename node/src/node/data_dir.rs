@@ -217,7 +217,6 @@ pub enum IncarnationError {
         /// The file.
         path: PathBuf,
         /// The reason.
-        #[source]
         source: io::Error,
     },
     /// The directory or the file cannot be written.
@@ -226,7 +225,6 @@ pub enum IncarnationError {
         /// The directory or the file.
         path: PathBuf,
         /// The reason.
-        #[source]
         source: io::Error,
     },
     /// The file does not hold a number. Nodes replace such a file, and do not return this.
@@ -250,7 +248,6 @@ pub enum RevokedError {
         /// The file.
         path: PathBuf,
         /// The cause.
-        #[source]
         source: io::Error,
     },
     /// The file has content other than revocation lists.
@@ -259,7 +256,6 @@ pub enum RevokedError {
         /// The file.
         path: PathBuf,
         /// The error in it.
-        #[source]
         source: RevocationListError,
     },
     /// The lists belong to another cluster.
@@ -268,7 +264,6 @@ pub enum RevokedError {
         /// The file.
         path: PathBuf,
         /// The cluster that they belong to.
-        #[source]
         source: ForeignListError,
     },
 }

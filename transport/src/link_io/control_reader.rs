@@ -84,7 +84,7 @@ impl LinkReader {
             }
             Control::Answer { number, body } => link.questions.accept_answer(number, body)?,
             Control::Hello(_) | Control::Ready => {
-                return Err(ControlError::Unexpected(message.name()).into());
+                return Err(ControlError::Unexpected(message.into()).into());
             }
         }
         Ok(())

@@ -1,56 +1,72 @@
 use std::fmt;
 
 use quinn::{Connection, ConnectionError, VarInt};
+use strum::{Display, FromRepr};
 
 /// Why a node closed a link, or an attempt at one: the application error code of the
 /// QUIC connection.
 ///
-/// The numbers are part of the protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// The numbers are part of the protocol. A code displays as its meaning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Display, FromRepr)]
 #[repr(u32)]
 #[non_exhaustive]
 pub enum CloseCode {
     /// The node went away without a graceful shutdown.
+    #[strum(to_string = "the node went away")]
     Gone = 0,
     /// The node is leaving and has sent everything it had.
+    #[strum(to_string = "the node is leaving")]
     Shutdown = 1,
     /// The pair of nodes already has a link, or a connection that is becoming one,
     /// that is to survive.
+    #[strum(to_string = "the pair already has a link")]
     Duplicate = 2,
     /// A newer link between the two nodes replaces this one.
+    #[strum(to_string = "a newer link took its place")]
     Replaced = 3,
     /// The dialler no longer needs this attempt.
+    #[strum(to_string = "the dialler no longer needs it")]
     Abandoned = 4,
     /// The peer's Hello names a protocol version that the node does not speak.
+    #[strum(to_string = "unknown protocol version")]
     Version = 5,
     /// The peer broke the protocol, or is still suspended because it did. The reason
     /// text says which.
+    #[strum(to_string = "protocol violation")]
     Violation = 6,
     /// Hello or Ready did not arrive in time.
+    #[strum(to_string = "the handshake took too long")]
     HandshakeTimeout = 7,
     /// The certificate does not name a node of this cluster, or its authority is no longer trusted.
+    #[strum(to_string = "the certificate proves no node of this cluster")]
     Unauthenticated = 8,
     /// The node has dialled itself.
+    #[strum(to_string = "the node dialled itself")]
     SelfDial = 9,
     /// Another node runs under the same name.
+    #[strum(to_string = "another node runs under the same name")]
     NameTaken = 10,
     /// The node knows a later incarnation of the peer.
+    #[strum(to_string = "a newer run of the node is known")]
     Stale = 11,
     /// Membership calls the peer dead or departed.
+    #[strum(to_string = "membership calls the peer gone")]
     Forgotten = 12,
     /// The peer's certificate is revoked.
+    #[strum(to_string = "the certificate is revoked")]
     Revoked = 13,
     /// The peer's certificate expired while the link was up.
+    #[strum(to_string = "the certificate has run out")]
     Expired = 14,
     /// The peer has been silent for too long. The node dials it again.
+    #[strum(to_string = "the peer has been silent")]
     Silent = 15,
 }
 
 impl CloseCode {
     /// Returns the code with this number, if the protocol has one.
     pub fn from_number(number: u64) -> Option<Self> {
-        let index = usize::try_from(number).ok()?;
-        CODES.get(index).map(|(code, _)| *code)
+        Self::from_repr(number.try_into().ok()?)
     }
 
     /// Returns the code with which the peer has closed a connection, if it has.
@@ -78,49 +94,17 @@ impl CloseCode {
     }
 }
 
-impl fmt::Display for CloseCode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(CODES[*self as usize].1)
-    }
-}
-
-/// Every code with its meaning, at the place of its number.
-const CODES: [(CloseCode, &str); 16] = [
-    (CloseCode::Gone, "the node went away"),
-    (CloseCode::Shutdown, "the node is leaving"),
-    (CloseCode::Duplicate, "the pair already has a link"),
-    (CloseCode::Replaced, "a newer link took its place"),
-    (CloseCode::Abandoned, "the dialler no longer needs it"),
-    (CloseCode::Version, "unknown protocol version"),
-    (CloseCode::Violation, "protocol violation"),
-    (CloseCode::HandshakeTimeout, "the handshake took too long"),
-    (
-        CloseCode::Unauthenticated,
-        "the certificate proves no node of this cluster",
-    ),
-    (CloseCode::SelfDial, "the node dialled itself"),
-    (
-        CloseCode::NameTaken,
-        "another node runs under the same name",
-    ),
-    (CloseCode::Stale, "a newer run of the node is known"),
-    (CloseCode::Forgotten, "membership calls the peer gone"),
-    (CloseCode::Revoked, "the certificate is revoked"),
-    (CloseCode::Expired, "the certificate has run out"),
-    (CloseCode::Silent, "the peer has been silent"),
-];
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn every_close_code_parses_from_its_number() {
-        for (number, (code, meaning)) in (0u64..).zip(CODES) {
-            assert_eq!(code as u64, number);
-            assert_eq!(CloseCode::from_number(number), Some(code));
-            assert_eq!(code.to_string(), meaning);
+        for number in 0..16 {
+            let code = CloseCode::from_number(number).unwrap();
+            assert_eq!(code.number().into_inner(), number);
         }
-        assert_eq!(CloseCode::from_number(CODES.len() as u64), None);
+        assert_eq!(CloseCode::SelfDial.to_string(), "the node dialled itself");
+        assert_eq!([16, 1 << 32].map(CloseCode::from_number), [None; 2]);
     }
 }

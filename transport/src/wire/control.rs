@@ -20,7 +20,8 @@ use crate::release_0_6::LIMIT_VERSION;
 use crate::wire::LANES_MAX;
 
 /// A message on the control stream.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(crate) enum Control {
     /// The first message each way.
     Hello(Hello),
@@ -176,22 +177,6 @@ impl Control {
             ANSWER => take_question(body, ANSWER_BYTES_MAX)
                 .map(|(number, body)| Self::Answer { number, body }),
             kind => Err(ControlError::Kind(kind)),
-        }
-    }
-
-    pub(crate) fn name(&self) -> &'static str {
-        match self {
-            Self::Hello(_) => "hello",
-            Self::Ready => "ready",
-            Self::Gossip(_) => "gossip",
-            Self::Credit(_) => "credit",
-            Self::Confirm { .. } => "confirm",
-            Self::Lost(_) => "lost",
-            Self::Revoked(_) => "revoked",
-            Self::Policy(_) => "policy",
-            Self::Ask { .. } => "ask",
-            Self::Answer { .. } => "answer",
-            Self::Assurance(_) => "assurance",
         }
     }
 }
@@ -428,7 +413,7 @@ mod tests {
             let decoded = Control::decode(body.clone().into());
             if let Ok(message) = decoded {
                 let is_known = (HELLO..=CONFIRM).contains(&body[0]) || body[0] == ASSURANCE;
-                prop_assert!(is_known, "{}", message.name());
+                prop_assert!(is_known, "{message:?}");
             }
         }
     }

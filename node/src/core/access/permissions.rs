@@ -174,7 +174,6 @@ pub enum RuleError {
         /// The first part.
         text: String,
         /// The reason.
-        #[source]
         source: TopicError,
     },
 }
