@@ -2,7 +2,7 @@
 //!
 //! A [`Transport`] owns one UDP port. Over it runs one *link* to each peer: a QUIC connection on
 //! which both sides have proven with certificates that they are nodes of the same cluster. A link
-//! carries gossip messages on its control stream, and [`Frame`]s on several *lanes*. Each lane is a
+//! carries gossip messages on its control stream, and [frames](Frames) on several *lanes*. Each lane is a
 //! stream that keeps its own order. Further streams carry the [changes](ChangeSource) of each node. Where two nodes cannot exchange UDP packets, their link runs
 //! through a third node or over TCP.
 //!
@@ -73,5 +73,5 @@ pub use violation::Violation;
 pub use wire::LinkNumber;
 pub use wire::close_code::CloseCode;
 pub use wire::control::Credit;
-pub use wire::frame::{Frame, Frames};
+pub use wire::frame::Frames;
 pub use wire::inquiry::OpenPorts;

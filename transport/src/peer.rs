@@ -25,7 +25,7 @@ use crate::lane::receive_position::{MissingFrames, ReceivePosition};
 use crate::peer::gap::{Direction, Gaps};
 use crate::stats::Counters;
 use crate::wire::LANES_MAX;
-use crate::wire::frame::{Frame, Frames};
+use crate::wire::frame::Frames;
 use crate::{Carried, Config, Credit, LinkInfo, LinkNumber, LinkUp, Local, Path};
 
 /// The handle for sending frames to one peer. It stays valid while links to the peer come and go.
@@ -170,8 +170,13 @@ impl Peer {
     ///
     /// # Errors
     /// Returns an error if the frame was dropped.
-    pub fn send(&self, publisher: u64, frame: &Frame) -> Result<Headroom, SendError> {
-        self.send_all(publisher, frame.into())
+    pub fn send(
+        &self,
+        publisher: u64,
+        header: &[u8],
+        payload: &Bytes,
+    ) -> Result<Headroom, SendError> {
+        self.send_all(publisher, Frames::one(header, payload))
     }
 
     /// Queues frames like [`send`](Self::send): all of them or none.

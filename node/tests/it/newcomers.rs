@@ -10,7 +10,7 @@ use tidings::identity::Authority;
 use tidings::requests::RequestError;
 use tidings::{Config, Message, Node, Receipt, Topic};
 use tidings_identity::{Incarnation, NodeRun};
-use tidings_transport::{ChangeSource, Credit, Frame, Peer, Pending, Receive, Violation};
+use tidings_transport::{ChangeSource, Credit, Peer, Pending, Receive, Violation};
 use tokio::time::{Instant, timeout};
 
 use crate::DEADLINE;
@@ -76,8 +76,8 @@ impl ChangeSource for Changes {
     }
 }
 
-/// A question on the topic `time`, whose answer goes to the inbox `_INBOX.x.1` on the sending node.
-fn question() -> Frame {
+/// Sends a question on the topic `time`, whose answer goes to the inbox `_INBOX.x.1` on the sending node.
+fn ask(peer: &Peer) {
     let text = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
     let (publisher, everybody, inbox_here, no_headers) = ([7], [0], [2], [0]);
     let header = [
@@ -89,7 +89,8 @@ fn question() -> Frame {
         &text("_INBOX.x.1"),
         &no_headers,
     ];
-    Frame::new(&header.concat(), Bytes::from_static(b"what time is it?"))
+    let payload = Bytes::from_static(b"what time is it?");
+    peer.send(7, &header.concat(), &payload).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,7 +114,7 @@ async fn an_answer_goes_back_over_the_link_if_the_view_does_not_show_the_asking_
         node.addr().unwrap(),
     );
     newcomer.keep(&run);
-    newcomer.peer(node.name()).send(7, &question()).unwrap();
+    ask(&newcomer.peer(node.name()));
     let asked = timeout(DEADLINE, questions.recv()).await.unwrap().unwrap();
     assert_eq!(service.answer(&asked, "noon").unwrap().nodes, 1);
     let is_answered = || frames.has(b"noon");
@@ -164,7 +165,7 @@ async fn subscription_of_a_node_that_the_view_does_not_show_outlasts_its_link_fo
     ));
     let peer = newcomer.peer(node.name());
     peer.order_after(7, 1);
-    peer.send(7, &question()).unwrap();
+    ask(&peer);
     timeout(DEADLINE, questions.recv()).await.unwrap().unwrap();
     let tick = || {
         service

@@ -153,12 +153,11 @@ impl LaneQueue {
     }
 
     /// Queues frames behind those of their publisher, or withholds them.
-    pub(crate) fn push<'a>(
+    pub(crate) fn push(
         &mut self,
         publisher: u64,
-        frames: impl Into<Frames<'a>>,
+        frames: Frames<'_>,
     ) -> Result<Headroom, SendError> {
-        let frames = frames.into();
         if self.shut {
             self.withhold(frames.count());
             return Err(SendError::Forgotten);

@@ -1,17 +1,10 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// A message that is encoded once and sent to any number of peers: a length, a
+/// One or more frames with the same header, which a lane takes or drops together. A frame is a length, a
 /// header and a payload.
 ///
-/// Clones share the bytes. The transport does not interpret them. The receiver gets header and
-/// payload as one piece, so the header must show where it ends.
-#[derive(Debug, Clone)]
-pub struct Frame {
-    header: Bytes,
-    payload: Bytes,
-}
-
-/// One or more frames with the same header, which a lane takes or drops together.
+/// The transport does not interpret the bytes. The receiver gets header and payload as one piece, so the
+/// header must show where it ends.
 #[derive(Debug, Clone, Copy)]
 pub struct Frames<'a> {
     /// The header of each frame.
@@ -98,34 +91,15 @@ enum Partial {
     Skipped(usize),
 }
 
-impl Frame {
-    /// Encodes a frame. Copies `header` and shares `payload`.
-    ///
-    /// The size is only checked when the frame is sent.
-    pub fn new(header: &[u8], payload: Bytes) -> Self {
+impl<'a> Frames<'a> {
+    pub(crate) fn one(header: &'a [u8], payload: &'a Bytes) -> Self {
         Self {
-            header: Bytes::copy_from_slice(header),
+            header,
             payload,
-        }
-    }
-
-    /// Returns the size of header and payload in bytes.
-    pub fn bytes(&self) -> usize {
-        self.header.len() + self.payload.len()
-    }
-}
-
-impl<'a> From<&'a Frame> for Frames<'a> {
-    fn from(frame: &'a Frame) -> Self {
-        Self {
-            header: &frame.header,
-            payload: &frame.payload,
             more: &[],
         }
     }
-}
 
-impl Frames<'_> {
     pub(crate) fn count(&self) -> u64 {
         1 + self.more.len() as u64
     }

@@ -15,8 +15,8 @@ use tidings_identity::{
     Authority, Identity, Incarnation, NodeCertificate, NodeId, NodeRun, Validity,
 };
 use tidings_transport::{
-    Answering, Budget, ChangeSink, ChangeSource, Config, Credit, Frame, GossipReceiver, LinkInfo,
-    LinkUp, Local, Net, Peer, Pending, Receive, SystemNet, Transport, Violation,
+    Answering, Budget, ChangeSink, ChangeSource, Config, Credit, GossipReceiver, LinkInfo, LinkUp,
+    Local, Net, Peer, Pending, Receive, SystemNet, Transport, Violation,
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -130,10 +130,9 @@ impl Node {
 
     /// Sends a frame on the lane of `key`.
     pub(crate) fn send(&self, to: &Node, key: u64, payload: impl Into<Bytes>) {
-        let frame = Frame::new(&[], payload.into());
         self.transport
             .peer(to.transport.name())
-            .send(key, &frame)
+            .send(key, &[], &payload.into())
             .unwrap();
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings_identity::Incarnation;
-use tidings_transport::{Config, Direction, Frame, Gap, Local};
+use tidings_transport::{Config, Direction, Gap, Local};
 use tokio::time::timeout;
 
 use crate::cluster::{
@@ -59,9 +59,9 @@ async fn refused_frames_are_reported_at_both_ends_of_an_idle_link() {
     let cluster = Cluster::new("c");
     let (a, b) = (cluster.start("a"), cluster.start("b"));
     let peer = a.transport.peer(&name("b"));
-    let too_large = Frame::new(&[], vec![0; 64 << 20].into());
+    let too_large = vec![0; 64 << 20].into();
     for publisher in 0..3 {
-        peer.send(publisher, &too_large).unwrap_err();
+        peer.send(publisher, &[], &too_large).unwrap_err();
     }
     a.keep(&b);
     linked(&a, &b).await;
@@ -70,7 +70,7 @@ async fn refused_frames_are_reported_at_both_ends_of_an_idle_link() {
         .await;
     at_b.follow(&b, |reported| reported.inbound == (3, false))
         .await;
-    peer.send(0, &too_large).unwrap_err();
+    peer.send(0, &[], &too_large).unwrap_err();
     at_b.follow(&b, |reported| reported.inbound == (4, false))
         .await;
     let there = b.link_to(&a).unwrap().dropped_frames_there;
@@ -209,8 +209,7 @@ async fn only_an_unclean_end_of_a_run_leaves_a_gap() {
         a.keep_run(&b, INCARNATION.next());
         linked(&a, &b).await;
         let peer = b.transport.peer(&name("a"));
-        peer.send(0, &Frame::new(&[], vec![0; 64 << 20].into()))
-            .unwrap_err();
+        peer.send(0, &[], &vec![0; 64 << 20].into()).unwrap_err();
         let mut reported = ReportedGaps::default();
         let is_all = |reported: &ReportedGaps| reported.inbound.1 || reported.inbound.0 == 1;
         reported.follow(&a, is_all).await;

@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use bytes::Bytes;
 use tidings_bounds::Count;
-use tidings_transport::{Config, Credit, Frame, Headroom, Local, SendError};
+use tidings_transport::{Config, Credit, Headroom, Local, SendError};
 
 use crate::cluster::{Cluster, Node, eventually, linked, local, name, number, numbered};
 
@@ -60,10 +60,9 @@ async fn frames_of_one_mebibyte_arrive_whole() {
     let (a, b) = (cluster.start("a"), cluster.start("b"));
     a.keep(&b);
     let payload: Bytes = (0..1 << 20).map(|n: u32| (n % 251) as u8).collect();
-    let frame = Frame::new(b"header", payload.clone());
     for key in 0..8 {
         let peer = a.transport.peer(&name("b"));
-        peer.send(key, &frame).unwrap();
+        peer.send(key, b"header", &payload).unwrap();
     }
     eventually("they arrive", || b.frames_from(&a).len() == 8).await;
     for frame in b.frames_from(&a) {
@@ -82,16 +81,16 @@ async fn a_publisher_that_fills_an_outbound_buffer_loses_its_own_new_frames_and_
     let a = Node::start(cluster.identity("a"), config, small());
     let b = cluster.start("b");
     let peer = a.transport.peer(&name("b"));
-    let frame = |n| Frame::new(&[], numbered(n, 996));
-    assert_eq!(peer.send(0, &frame(0)), Ok(Headroom::Plenty));
-    assert_eq!(peer.send(0, &frame(1)), Ok(Headroom::Scarce));
-    assert_eq!(peer.send(0, &frame(2)), Err(SendError::Full));
+    let frame = |n| numbered(n, 996);
+    assert_eq!(peer.send(0, &[], &frame(0)), Ok(Headroom::Plenty));
+    assert_eq!(peer.send(0, &[], &frame(1)), Ok(Headroom::Scarce));
+    assert_eq!(peer.send(0, &[], &frame(2)), Err(SendError::Full));
     // Publisher 4 shares the lane of publisher 0. Publisher 1 has another one.
-    assert_eq!(peer.send(4, &frame(3)), Ok(Headroom::Scarce));
-    assert_eq!(peer.send(1, &frame(4)), Ok(Headroom::Plenty));
-    let too_large = Frame::new(&[], numbered(5, 1001));
+    assert_eq!(peer.send(4, &[], &frame(3)), Ok(Headroom::Scarce));
+    assert_eq!(peer.send(1, &[], &frame(4)), Ok(Headroom::Plenty));
+    let too_large = numbered(5, 1001);
     assert_matches!(
-        peer.send(2, &too_large),
+        peer.send(2, &[], &too_large),
         Err(SendError::TooLarge { bytes: 1001, .. })
     );
     let stats = a.transport.stats();
@@ -141,10 +140,7 @@ async fn sender_refuses_a_frame_above_the_receivers_limit() {
         bytes: 1001,
         bytes_max: 1000,
     };
-    assert_eq!(
-        peer.send(0, &Frame::new(&[], numbered(0, 1001))),
-        Err(refusal)
-    );
+    assert_eq!(peer.send(0, &[], &numbered(0, 1001)), Err(refusal));
     b.send(&a, 0, numbered(1, 1000));
     eventually("the next one arrives", || a.frames_from(&b).len() == 1).await;
 }

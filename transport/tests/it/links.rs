@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_identity::NodeRun;
-use tidings_transport::{Config, Frame, Gossiped, Local, SendError, StartError, Transport};
+use tidings_transport::{Config, Gossiped, Local, SendError, StartError, Transport};
 use tokio::time::timeout;
 
 use crate::cluster::{
@@ -68,16 +68,13 @@ async fn a_forgotten_peer_loses_its_link_and_what_was_queued() {
     linked(&a, &b).await;
     a.transport.forget(&b.run());
     eventually("both see it", || !a.linked(&b) && !b.linked(&a)).await;
-    let refused = a
-        .transport
-        .peer(&name("b"))
-        .send(0, &Frame::new(&[], numbered(0, 8)));
+    let refused = a.transport.peer(&name("b")).send(0, &[], &numbered(0, 8));
     assert_eq!(refused, Err(SendError::Forgotten));
     assert_eq!(a.transport.stats().dropped_peer_forgotten, 1);
 
     let unreachable = name("z");
     let waiting = a.transport.peer(&unreachable);
-    waiting.send(0, &Frame::new(&[], numbered(0, 8))).unwrap();
+    waiting.send(0, &[], &numbered(0, 8)).unwrap();
     a.transport.forget(&NodeRun::new(
         unreachable,
         INCARNATION,
@@ -103,10 +100,7 @@ async fn leaving_peer_is_read_to_the_end_and_sent_nothing() {
         b.send(&a, 0, numbered(n, 1000));
     }
     a.transport.departed(&b.run());
-    let refused = a
-        .transport
-        .peer(&name("b"))
-        .send(0, &Frame::new(&[], numbered(0, 8)));
+    let refused = a.transport.peer(&name("b")).send(0, &[], &numbered(0, 8));
     assert_eq!(refused, Err(SendError::Forgotten));
     assert!(a.linked(&b));
     b.transport.close(Duration::from_secs(5)).await;
@@ -127,8 +121,7 @@ async fn peer_info_reports_its_link_and_its_queued_and_dropped_frames() {
     a.transport.keep(&absent);
     let waiting = a.transport.peer(&absent.node);
     for n in 0..3 {
-        let frame = Frame::new(&[], numbered(n, 100));
-        waiting.send(n.into(), &frame).unwrap();
+        waiting.send(n.into(), &[], &numbered(n, 100)).unwrap();
     }
     let of_absent = || {
         let mut links = a.transport.links().into_iter();
@@ -166,7 +159,7 @@ async fn a_restarted_peer_gets_a_new_link_and_nothing_meant_for_its_earlier_run(
     eventually("its link ends", || a.links_up().is_empty()).await;
     a.transport
         .peer(&name("b"))
-        .send(0, &Frame::new(&[], numbered(2, 8)))
+        .send(0, &[], &numbered(2, 8))
         .unwrap();
 
     let b = cluster.start_at("b", later());

@@ -15,7 +15,6 @@ use tidings_identity::{NameError, NodeId};
 use tidings_membership::{
     MemberId, QueueGroup, QueueGroupError, Scope, ScopeError, Topic, TopicError,
 };
-use tidings_transport::Frame;
 
 use crate::core::message::Message;
 use crate::core::message::headers::Headers;
@@ -167,18 +166,6 @@ enum Reply<'a> {
 pub(crate) type HeaderBytes = SmallVec<u8, SHORT_HEADER_BYTES>;
 
 const SHORT_HEADER_BYTES: usize = 192;
-
-pub(crate) fn encode(
-    origin: Origin,
-    sender: Option<&Sender>,
-    recipients: &Recipients,
-    scope: &Scope,
-    inbox_location: &InboxLocation,
-    message: &Message,
-) -> Frame {
-    let header = encode_header(origin, sender, recipients, scope, inbox_location, message);
-    Frame::new(&header, message.payload.clone())
-}
 
 pub(crate) fn encode_header(
     origin: Origin,

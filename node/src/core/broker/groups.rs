@@ -217,9 +217,13 @@ impl Broker {
         message: &Message,
     ) -> bool {
         let origin = Origin::passing_on(publisher);
-        let frame = envelope::encode(origin, None, recipients, scope, inbox_location, message);
+        let header =
+            envelope::encode_header(origin, None, recipients, scope, inbox_location, message);
         self.counters.traffic().sent_remote.add(1);
         self.order_after_all_changes(&remote.peer, PASSED_ON);
-        remote.peer.send(PASSED_ON, &frame).is_ok()
+        remote
+            .peer
+            .send(PASSED_ON, &header, &message.payload)
+            .is_ok()
     }
 }

@@ -12,7 +12,7 @@ use super::node_delivery::NodeDelivery;
 use super::outcome::{Outcomes, WaitFor};
 use super::outcome_tracker::OutcomeTracker;
 use crate::core::broker::Broker;
-use crate::core::broker::envelope::{AssuredHeader, Origin, Recipients, encode};
+use crate::core::broker::envelope::{AssuredHeader, Origin, Recipients, encode_header};
 use crate::core::broker::publisher::Publisher;
 use crate::core::message::Message;
 use crate::core::routing::inbox_locations::InboxLocation;
@@ -82,21 +82,21 @@ impl PendingAssured {
             };
             let after = previous.map(|previous| previous.number);
             let recipients = self.recipients(&remote.node, self.header(number, after, now));
-            let (scope, inbox_location) = (&assured.scope, &assured.inbox_location);
-            let sender = assured.message.sender();
-            let frame = encode(
+            let (scope, location) = (&assured.scope, &assured.inbox_location);
+            let message = &assured.message;
+            let header = encode_header(
                 origin,
-                sender,
+                message.sender(),
                 &recipients,
                 scope,
-                inbox_location,
-                &assured.message,
+                location,
+                message,
             );
             let link = remote.peer.carrier(publisher);
             remote
                 .peer
                 .order_after(publisher, assured.publisher.last_change);
-            let sent = remote.peer.send(publisher, &frame);
+            let sent = remote.peer.send(publisher, &header, &message.payload);
             delivery.sent(sent.is_ok(), link, now);
             broker.counters.traffic().sent_remote.add(1);
             broker.counters.assured_repeated.fetch_add(1, Relaxed);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId};
-use tidings_transport::{Frame, Peer, Violation};
+use tidings_transport::{Peer, Violation};
 use tokio::sync::Notify;
 
 use super::cursor::Positions;
@@ -130,10 +130,7 @@ impl Departing {
             let header = [&HISTORY[..], numbers.as_flattened()].concat();
             self.offset += part.len();
             counters.traffic().sent_remote.add(1);
-            let is_lost = self
-                .peer
-                .send(PUBLISHER, &Frame::new(&header, part))
-                .is_err();
+            let is_lost = self.peer.send(PUBLISHER, &header, &part).is_err();
             if is_lost || self.offset == message.len() {
                 self.messages.pop_front();
                 self.offset = 0;

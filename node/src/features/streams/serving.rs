@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidings_transport::{Answering, Frame, Peer, Transport};
+use tidings_transport::{Answering, Peer, Transport};
 use tokio::sync::mpsc;
 use tokio::task::{consume_budget, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -83,9 +83,7 @@ impl Lanes for PeerLanes<'_> {
     fn send(&self, feed: u64, header: &[u8], records: Bytes) {
         self.counters.traffic().sent_remote.add(1);
         // The reader notices a dropped frame, and opens another feed.
-        let _ = self
-            .peer
-            .send(publisher(feed), &Frame::new(header, records));
+        let _ = self.peer.send(publisher(feed), header, &records);
     }
 }
 

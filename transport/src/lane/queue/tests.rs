@@ -4,10 +4,16 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::lane::publisher_queue::SHARED_BYTES_MIN;
-use crate::wire::frame::{Frame, FrameDecoder, LENGTH_BYTES, LaneItem};
+use crate::wire::frame::{FrameDecoder, LENGTH_BYTES, LaneItem};
 
-fn frame(bytes: usize) -> Frame {
-    Frame::new(&[], vec![bytes as u8; bytes].into())
+impl LaneQueue {
+    /// Queues a frame of this size, without a header.
+    fn add(&mut self, publisher: u64, bytes: usize) -> Result<Headroom, SendError> {
+        self.push(
+            publisher,
+            Frames::one(&[], &vec![bytes as u8; bytes].into()),
+        )
+    }
 }
 
 fn queue(bytes_max: usize) -> LaneQueue {
@@ -57,7 +63,7 @@ proptest! {
         let mut batch = Vec::new();
         for (index, ((publisher, size), take)) in sizes.iter().zip(takes).enumerate() {
             let head = [*publisher as u8, index as u8];
-            queue.push(*publisher, &Frame::new(&head, vec![7; *size].into())).unwrap();
+            queue.push(*publisher, Frames::one(&head, &vec![7; *size].into())).unwrap();
             if take {
                 queue.take(number(1), Limit::None, &mut batch);
             }
@@ -86,12 +92,12 @@ proptest! {
         attach(&mut queue, 1);
         for (publisher, (count, size)) in backlogs.iter().enumerate() {
             for _ in 0..*count {
-                queue.push(publisher as u64, &frame(*size)).unwrap();
+                queue.add(publisher as u64, *size).unwrap();
             }
         }
         // The other publishers are in the middle of their backlogs.
         queue.take(number(1), Limit::None, &mut Vec::new());
-        queue.push(99, &Frame::new(b"quiet", Bytes::new())).unwrap();
+        queue.push(99, Frames::one(b"quiet", &Bytes::new())).unwrap();
         let (_, batch) = drain(&mut queue, number(1));
         let before = decoded(batch).into_iter().take_while(|frame| frame.as_ref() != b"quiet");
         let before: usize = before.map(|frame| frame.len() + LENGTH_BYTES).sum();
@@ -112,8 +118,8 @@ proptest! {
         for _ in 0..60 {
             for (publisher, size) in sizes.iter().enumerate() {
                 while queue.publishers.get(&(publisher as u64)).map_or(0, |waiting| waiting.bytes) < 1 << 20 {
-                    let bytes = Frame::new(&[publisher as u8], vec![0; *size].into());
-                    queue.push(publisher as u64, &bytes).unwrap();
+                    let payload = vec![0; *size].into();
+                    queue.push(publisher as u64, Frames::one(&[publisher as u8], &payload)).unwrap();
                 }
             }
             let mut batch = Vec::new();
@@ -130,16 +136,16 @@ proptest! {
 #[test]
 fn a_full_queue_refuses_the_new_frame_and_keeps_the_old() {
     let mut queue = queue(30);
-    assert_eq!(queue.push(1, &frame(6)), Ok(Headroom::Plenty));
-    assert_eq!(queue.push(1, &frame(6)), Ok(Headroom::Scarce));
-    assert_eq!(queue.push(1, &frame(6)), Err(SendError::Full));
+    assert_eq!(queue.add(1, 6), Ok(Headroom::Plenty));
+    assert_eq!(queue.add(1, 6), Ok(Headroom::Scarce));
+    assert_eq!(queue.add(1, 6), Err(SendError::Full));
     // The other half is left for other publishers.
-    assert_eq!(queue.push(2, &frame(6)), Ok(Headroom::Scarce));
-    assert_eq!(queue.push(3, &frame(0)), Err(SendError::Full));
+    assert_eq!(queue.add(2, 6), Ok(Headroom::Scarce));
+    assert_eq!(queue.add(3, 0), Err(SendError::Full));
     assert_eq!((queue.frames, queue.bytes), (3, 30));
     attach(&mut queue, 1);
     assert_eq!(drain(&mut queue, number(1)).0, 3);
-    assert_eq!(queue.push(1, &frame(6)), Ok(Headroom::Plenty));
+    assert_eq!(queue.add(1, 6), Ok(Headroom::Plenty));
 }
 
 #[test]
@@ -148,14 +154,14 @@ fn a_publisher_makes_up_for_a_long_frame_while_it_is_quiet() {
         let mut queue = queue(usize::MAX);
         attach(&mut queue, 1);
         let turn = queue.turn_bytes();
-        queue.push(1, &frame(40 * turn)).unwrap();
+        queue.add(1, 40 * turn).unwrap();
         for _ in 0..400 {
-            queue.push(2, &frame(turn)).unwrap();
+            queue.add(2, turn).unwrap();
         }
         for _ in 0..=pause {
             queue.take(number(1), Limit::None, &mut Vec::new());
         }
-        queue.push(1, &frame(1)).unwrap();
+        queue.add(1, 1).unwrap();
         let (_, batch) = drain(&mut queue, number(1));
         let before = decoded(batch)
             .iter()
@@ -170,9 +176,9 @@ fn flooding_publishers_leave_room_for_the_next_one() {
     let mut queue = queue(1 << 20);
     let mut flooding: Vec<u64> = (0..100).collect();
     while !flooding.is_empty() {
-        flooding.retain(|publisher| queue.push(*publisher, &frame(1_000)).is_ok());
+        flooding.retain(|publisher| queue.add(*publisher, 1_000).is_ok());
     }
-    assert!(queue.push(100, &frame(5_000)).is_ok());
+    assert!(queue.add(100, 5_000).is_ok());
 }
 
 #[test]
@@ -182,7 +188,7 @@ fn lanes_take_no_more_than_the_rest_of_the_budget() {
     let (mut one, mut other, mut third) = (lane(), lane(), lane());
     let fill = |lane: &mut LaneQueue| {
         let mut scarce_at = None;
-        while let Ok(pushed) = lane.push(1, &frame(1_000)) {
+        while let Ok(pushed) = lane.add(1, 1_000) {
             if pushed == Headroom::Scarce {
                 scarce_at.get_or_insert(lane.bytes);
             }
@@ -211,7 +217,7 @@ fn short_pieces_of_many_publishers_are_written_together() {
     let mut queue = queue(1 << 20);
     attach(&mut queue, 1);
     for publisher in 0..1_000 {
-        queue.push(publisher, &frame(100)).unwrap();
+        queue.add(publisher, 100).unwrap();
     }
     let (frames, batch) = drain(&mut queue, number(1));
     assert_eq!(frames, 1_000);
@@ -223,10 +229,10 @@ fn short_pieces_of_many_publishers_are_written_together() {
 fn a_large_payload_is_not_copied() {
     let mut queue = queue(1 << 20);
     attach(&mut queue, 1);
-    let large = frame(SHARED_BYTES_MIN);
-    queue.push(1, &large).unwrap();
+    let large = Bytes::from(vec![0; SHARED_BYTES_MIN]);
+    queue.push(1, Frames::one(&[], &large)).unwrap();
     let (_, batch) = drain(&mut queue, number(1));
-    assert_eq!(batch[1].as_ptr(), Frames::from(&large).payload.as_ptr());
+    assert_eq!(batch[1].as_ptr(), large.as_ptr());
 }
 
 #[test]
@@ -234,7 +240,7 @@ fn only_the_latest_link_takes_frames() {
     let mut queue = queue(100);
     attach(&mut queue, 1);
     attach(&mut queue, 2);
-    queue.push(1, &frame(1)).unwrap();
+    queue.add(1, 1).unwrap();
     let mut batch = Vec::new();
     assert_eq!(
         queue.take(number(1), Limit::None, &mut batch),
@@ -253,13 +259,13 @@ fn only_the_latest_link_takes_frames() {
 #[test]
 fn a_forgotten_peer_gets_nothing_until_it_is_kept_again() {
     let mut queue = queue(100);
-    queue.push(1, &frame(1)).unwrap();
-    queue.push(1, &frame(1)).unwrap();
+    queue.add(1, 1).unwrap();
+    queue.add(1, 1).unwrap();
     assert_eq!(queue.shut(), 2);
-    assert_eq!(queue.push(1, &frame(1)), Err(SendError::Forgotten));
+    assert_eq!(queue.add(1, 1), Err(SendError::Forgotten));
     queue.reopen();
     assert_eq!(queue.bytes, 0);
-    assert!(queue.push(1, &frame(1)).is_ok());
+    assert!(queue.add(1, 1).is_ok());
 }
 
 #[test]
@@ -278,15 +284,15 @@ fn drops_are_reported_before_the_next_frame_and_on_the_next_link() {
         }
         pieces
     };
-    assert_eq!(queue.push(1, &frame(40)), Err(SendError::Full));
+    assert_eq!(queue.add(1, 40), Err(SendError::Full));
     assert_eq!(
         reported(&mut queue),
         [LaneItem::Notice(Notice::Withheld(1))],
         "nothing else waits"
     );
-    queue.push(1, &frame(6)).unwrap();
-    queue.push(1, &frame(6)).unwrap();
-    queue.push(1, &frame(6)).unwrap_err();
+    queue.add(1, 6).unwrap();
+    queue.add(1, 6).unwrap();
+    queue.add(1, 6).unwrap_err();
     queue.withhold(1);
     assert_eq!(
         reported(&mut queue)[0],
@@ -294,9 +300,9 @@ fn drops_are_reported_before_the_next_frame_and_on_the_next_link() {
     );
     assert_eq!(reported(&mut queue), []);
 
-    queue.push(1, &frame(6)).unwrap();
+    queue.add(1, 6).unwrap();
     queue.shut();
-    queue.push(1, &frame(6)).unwrap_err();
+    queue.add(1, 6).unwrap_err();
     assert_eq!(
         reported(&mut queue),
         [LaneItem::Notice(Notice::Withheld(2))]
@@ -323,9 +329,9 @@ fn drops_are_reported_before_the_next_frame_and_on_the_next_link() {
 fn a_restarted_peer_is_numbered_anew() {
     let mut queue = queue(100);
     attach(&mut queue, 1);
-    queue.push(1, &frame(1)).unwrap();
+    queue.add(1, 1).unwrap();
     drain(&mut queue, number(1));
-    queue.push(1, &frame(1)).unwrap();
+    queue.add(1, 1).unwrap();
     assert_eq!(queue.restart(), 1);
     assert_eq!(
         attach(&mut queue, 2),

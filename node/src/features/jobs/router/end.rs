@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidings_identity::Incarnation;
-use tidings_transport::{Frame, Headroom, Peer};
+use tidings_transport::{Headroom, Peer};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::core::broker::Broker;
@@ -72,7 +72,7 @@ impl End {
         let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {
             return true;
         };
-        let mut send = |frame: &Frame| {
+        let mut send = |header: &[u8], part: &[u8]| {
             let has_frames = peer.progress(PUBLISHER).has_frames;
             self.full_lane_bytes
                 .take_if(|full| !has_frames || peer.queued_bytes(PUBLISHER) <= *full / 2);
@@ -81,7 +81,7 @@ impl End {
             if self.full_lane_bytes.is_some() || peer.free_bytes(PUBLISHER) < needed {
                 return None;
             }
-            let sent = peer.send(PUBLISHER, frame);
+            let sent = peer.send(PUBLISHER, header, &Bytes::copy_from_slice(part));
             self.full_lane_bytes =
                 (sent != Ok(Headroom::Plenty)).then(|| peer.queued_bytes(PUBLISHER));
             if sent.is_err() {
@@ -92,7 +92,7 @@ impl End {
         // A job must not overtake the subscriptions of its submitter, which may be any session.
         broker.order_after_all_changes(peer, PUBLISHER);
         self.channel.flush(|header, part| {
-            let is_sent = send(&Frame::new(header, Bytes::copy_from_slice(part))).is_some();
+            let is_sent = send(header, part).is_some();
             broker.counters.traffic().sent_remote.add(is_sent.into());
             is_sent
         })

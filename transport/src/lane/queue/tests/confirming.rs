@@ -38,7 +38,7 @@ proptest! {
         for (sizes, arrives, confirms) in links {
             for size in sizes {
                 let header = sent.len().to_be_bytes();
-                queue.push(1, &Frame::new(&header, vec![7; size].into())).unwrap();
+                queue.push(1, Frames::one(&header, &vec![7; size].into())).unwrap();
                 sent.push([&header[..], &vec![7; size]].concat());
             }
             link += 1;
@@ -58,7 +58,7 @@ fn full_window_keeps_frames_queued_until_the_peer_confirms() {
     let mut queue = queue(usize::MAX);
     attach(&mut queue, 1);
     for _ in 0..1_000 {
-        queue.push(1, &frame(1_000)).unwrap();
+        queue.add(1, 1_000).unwrap();
     }
     let take = |queue: &mut LaneQueue, limit| queue.take(number(1), limit, &mut Vec::new());
     while take(&mut queue, Limit::Window) != Taken::Blocked {}
@@ -77,7 +77,7 @@ fn quiet_lane_with_unconfirmed_frames_may_use_the_reserve_of_the_budget() {
     attach(&mut queue, 1);
     budget.take(7 << 20);
     for _ in 0..10 {
-        queue.push(1, &frame(100)).unwrap();
+        queue.add(1, 100).unwrap();
         drain(&mut queue, number(1));
     }
 }
@@ -86,9 +86,9 @@ fn quiet_lane_with_unconfirmed_frames_may_use_the_reserve_of_the_budget() {
 fn frames_that_were_given_up_leave_a_jump_in_the_numbers() {
     let mut queue = queue(100);
     attach(&mut queue, 1);
-    queue.push(1, &frame(1)).unwrap();
+    queue.add(1, 1).unwrap();
     drain(&mut queue, number(1));
-    queue.push(1, &frame(1)).unwrap();
+    queue.add(1, 1).unwrap();
     assert_eq!(attach(&mut queue, 2).first, 0);
     assert_eq!(queue.shut(), 1, "the peer counts the one that was sent");
     assert_eq!(queue.unconfirmed.bytes, 0);
