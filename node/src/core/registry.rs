@@ -72,7 +72,7 @@ impl<S> Registry<S> {
         make: impl FnOnce(SessionId) -> S,
     ) -> Result<Arc<S>, OpenError> {
         let mut open = self.open.lock();
-        // Checked under the lock, so that `stop` finds every session that was opened before.
+        // Checked under the lock, which `stop` takes after it has set the flag. So it misses no session.
         if self.is_stopped() {
             return Err(OpenError::NodeStopped);
         }
@@ -103,11 +103,8 @@ impl<S> Registry<S> {
 
     /// Refuses new sessions from now on, and returns those that are open.
     pub(crate) fn stop(&self) -> Vec<Arc<S>> {
-        let open = self.open.lock();
         self.stopped.store(true, Relaxed);
-        open.values()
-            .filter_map(|(session, _)| session.upgrade())
-            .collect()
+        self.all()
     }
 
     /// Whether the node is leaving or has left.

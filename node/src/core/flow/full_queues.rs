@@ -1,6 +1,5 @@
 use std::collections::HashSet;
 use std::fmt::Debug;
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ pub(crate) trait BlockingQueue: Debug + Send + Sync {
     /// have waited long enough.
     fn wait(&self, now: Instant, wait_max: Duration) -> Option<Instant>;
 
-    /// Wakes publishers when they need not wait any more.
+    /// Wakes all waiting publishers when they need not wait any more.
     fn room(&self) -> &Notify;
 }
 
@@ -88,9 +87,8 @@ fn address(queue: &Weak<dyn BlockingQueue>) -> usize {
 
 async fn room(queue: &dyn BlockingQueue, wait_max: Duration) {
     loop {
-        let mut room = pin!(queue.room().notified());
-        // Registered before the check, so that no later change is missed.
-        room.as_mut().enable();
+        // Created before the check, so that no later change is missed.
+        let room = queue.room().notified();
         let Some(until) = queue.wait(Instant::now(), wait_max) else {
             return;
         };

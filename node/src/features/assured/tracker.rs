@@ -42,7 +42,7 @@ pub(crate) struct AssuredTracker {
     added: Notify,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     last: u64,
     /// In the order in which they were published.
@@ -75,11 +75,7 @@ pub(crate) struct Accepted {
 impl AssuredTracker {
     pub(crate) fn new(broker: Arc<Broker>) -> Self {
         Self {
-            state: Mutex::new(State {
-                last: 0,
-                open: BTreeMap::new(),
-                sequences: HashMap::new(),
-            }),
+            state: Mutex::default(),
             broker,
             added: Notify::new(),
         }

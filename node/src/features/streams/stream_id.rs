@@ -37,19 +37,12 @@ impl StreamId {
     /// # Errors
     /// When the text is not a stream id.
     pub fn parse(text: &str) -> Result<Self, StreamIdError> {
-        let (text, name) = match text
-            .strip_prefix("named.")
-            .and_then(|rest| rest.split_once('.'))
-        {
-            Some((text, name)) => (
-                text,
-                Some(
-                    Topic::parse(name)
-                        .ok()
-                        .filter(is_valid_name)
-                        .ok_or(StreamIdError)?,
-                ),
-            ),
+        let named = text.strip_prefix("named.");
+        let (text, name) = match named.and_then(|rest| rest.split_once('.')) {
+            Some((text, name)) => {
+                let name = Topic::parse(name).ok().filter(is_valid_name);
+                (text, Some(name.ok_or(StreamIdError)?))
+            }
             None => (text, None),
         };
         let mut parts = text.rsplitn(3, '-');
@@ -59,17 +52,14 @@ impl StreamId {
             // Each id has one spelling, so a sign or leading zeros are invalid.
             (number.to_string() == digits).then_some(number)
         };
-        let (number, incarnation) = (number(), number());
+        let (number, incarnation) = number().zip(number()).ok_or(StreamIdError)?;
         let node = parts.next().and_then(|node| NodeId::parse(node).ok());
-        match (node, incarnation, number) {
-            (Some(node), Some(incarnation), Some(number)) => Ok(Self {
-                node,
-                incarnation: incarnation.into(),
-                number,
-                name,
-            }),
-            _ => Err(StreamIdError),
-        }
+        Ok(Self {
+            node: node.ok_or(StreamIdError)?,
+            incarnation: incarnation.into(),
+            number,
+            name,
+        })
     }
 
     /// Returns the node that stores the stream.
