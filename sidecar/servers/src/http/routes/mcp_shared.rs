@@ -303,10 +303,7 @@ fn wrong_header(headers: &HeaderMap, request: &Rpc) -> Option<&'static str> {
 }
 
 fn decode(value: &str) -> Option<String> {
-    match value
-        .strip_prefix("=?base64?")
-        .and_then(|rest| rest.strip_suffix("?="))
-    {
+    match value.strip_circumfix("=?base64?", "?=") {
         Some(encoded) => String::from_utf8(STANDARD.decode(encoded).ok()?).ok(),
         None => Some(value.to_owned()),
     }

@@ -177,29 +177,22 @@ fn respond(
         // The stream needs its session until the end.
         let _held = held;
         let stream = writer.id().clone();
-        let answer = match upload(&state.node, writer, body.into_data_stream()).await {
-            Ok(chunks) => StreamResult {
-                stream,
-                state: "complete",
-                chunks: Some(chunks),
-                error: None,
-                code: None,
-            },
-            Err(error) => {
-                let state = match error.downcast_ref() {
-                    Some(
-                        StreamError::NoReader { .. } | StreamError::Stopped | StreamError::Name(_),
-                    ) => "failed",
-                    _ => "aborted",
-                };
-                StreamResult {
-                    stream,
-                    state,
-                    chunks: None,
-                    error: Some(error.to_string()),
-                    code: error.downcast_ref().map(StreamError::code),
-                }
+        let uploaded = upload(&state.node, writer, body.into_data_stream()).await;
+        let error = uploaded.as_ref().err();
+        let cause = error.and_then(|error| error.downcast_ref());
+        let state = match cause {
+            Some(StreamError::NoReader { .. } | StreamError::Stopped | StreamError::Name(_)) => {
+                "failed"
             }
+            _ if error.is_some() => "aborted",
+            _ => "complete",
+        };
+        let answer = StreamResult {
+            stream,
+            state,
+            error: error.map(ToString::to_string),
+            code: cause.map(StreamError::code),
+            chunks: uploaded.ok(),
         };
         Ok::<_, !>(Bytes::from(format!("{}\n", json!(answer))))
     });
