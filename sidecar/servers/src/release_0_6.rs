@@ -6,5 +6,5 @@ pub(crate) type EmptyDigest = Vec<u8>;
 /// Such a peer sends no digests in that request. It gets all revocations of users, and none of logins.
 pub(crate) type UnlessOlder<Digests> = Option<Digests>;
 
-/// The revocation of a login has a call of its own, because such a peer would revoke the whole user.
-pub(crate) const REVOKE_LOGIN: &str = "revoke-login";
+/// The revocation of a login travels under a key that such a peer does not understand, because it would revoke the whole user.
+pub(crate) type TokenOfLogin = String;

@@ -56,29 +56,20 @@ pub(crate) enum RevokeError {
     NoDataDir,
 }
 
-/// A new revocation. The answer says whether the peer has applied it, and has stored it if it has a data directory.
+/// A new revocation, as its token. The answer says whether the peer confirms it.
 #[derive(Serialize, Deserialize)]
-struct Revoke<const IS_OF_LOGIN: bool> {
-    token: String,
+#[serde(rename_all = "snake_case")]
+enum Revoke {
+    /// The peer confirms once it has applied the revocation, and has stored it if it has a data directory.
+    Token(String),
+    Login(release_0_6::TokenOfLogin),
+    /// Like `Token`, but a peer without a data directory does not confirm.
+    MustStore(String),
 }
 
-impl<const IS_OF_LOGIN: bool> Call for Revoke<IS_OF_LOGIN> {
-    const NAME: &str = if IS_OF_LOGIN {
-        release_0_6::REVOKE_LOGIN
-    } else {
-        "revoke"
-    };
+impl Call for Revoke {
+    const NAME: &str = "revoke";
     const BYTES_MAX: usize = 2 * REVOCATION_BYTES_MAX;
-    type Answer = bool;
-}
-
-/// Asks whether the peer has a data directory.
-#[derive(Serialize, Deserialize)]
-struct StoresRevocations;
-
-impl Call for StoresRevocations {
-    const NAME: &str = "stores-revocations";
-    const BYTES_MAX: usize = 16;
     type Answer = bool;
 }
 
@@ -135,9 +126,7 @@ impl Revoker {
     pub(crate) async fn start(&self) -> Result<(), StoredRevocationsError> {
         self.load().await?;
         let node = &self.node;
-        node.spawn(self.clone().accept::<false>(node.calls()));
-        node.spawn(self.clone().accept::<true>(node.calls()));
-        node.spawn(self.clone().describe_storage(node.calls()));
+        node.spawn(self.clone().accept(node.calls()));
         node.spawn(self.clone().list(node.calls()));
         node.spawn(self.clone().catch_up());
         Ok(())
@@ -145,26 +134,31 @@ impl Revoker {
 
     /// Applies a revocation on all nodes, and stores it.
     pub(crate) async fn revoke(&self, token: &str) -> Result<RevocationAnswer, RevokeError> {
-        let revocation = &self.apply(token)?;
+        let revocation = self.apply(token)?;
+        let call = &match revocation.login {
+            Some(_) => Revoke::Login(token.to_owned()),
+            None => Revoke::Token(token.to_owned()),
+        };
         let sending = iter(self.members())
             .map(|peer| async move {
-                let is_confirmed = peer.live && self.send(&peer.run, revocation).await;
+                let is_confirmed = peer.live && self.call(&peer.run, call).await == Some(true);
                 (peer.run, is_confirmed)
             })
             .buffer_unordered(CALLS_MAX);
         let (answers, stored) = tokio::join!(sending.collect::<Vec<_>>(), self.store());
         stored.map_err(RevokeError::NotStored)?;
         let mut is_stored = self.journal.is_some();
+        let must_store = Revoke::MustStore(revocation.token);
         let mut unconfirmed = Vec::new();
         for (peer, is_confirmed) in answers {
             if !is_confirmed {
                 unconfirmed.push(peer.node.to_string());
             } else if !is_stored {
-                is_stored = self.call(&peer, &StoresRevocations).await == Some(true);
+                is_stored = self.call(&peer, &must_store).await == Some(true);
             }
         }
         let answer = RevocationAnswer {
-            identity: revocation.identity.clone(),
+            identity: revocation.identity,
             unconfirmed,
         };
         is_stored.then_some(answer).ok_or(RevokeError::NoDataDir)
@@ -180,16 +174,6 @@ impl Revoker {
             peers.retain(|peer| removed.iter().all(|one| one.node != peer.run.node));
         }
         peers
-    }
-
-    /// Returns whether the peer has confirmed the revocation.
-    async fn send(&self, peer: &NodeRun, revocation: &Revocation) -> bool {
-        let token = revocation.token.clone();
-        let answer = match revocation.login {
-            Some(_) => self.call(peer, &Revoke::<true> { token }).await,
-            None => self.call(peer, &Revoke::<false> { token }).await,
-        };
-        answer == Some(true)
     }
 
     fn apply(&self, token: &str) -> Result<Revocation, TokenError> {
@@ -210,21 +194,18 @@ impl Revoker {
         Ok(applied?.0)
     }
 
-    async fn accept<const IS_OF_LOGIN: bool>(self, mut calls: Calls<Revoke<IS_OF_LOGIN>>) {
-        while let Some((Revoke { token }, caller)) = calls.next().await {
-            let is_applied = self.apply(&token).is_ok();
+    async fn accept(self, mut calls: Calls<Revoke>) {
+        while let Some((call, caller)) = calls.next().await {
+            let is_applied = match call {
+                Revoke::Token(token) | Revoke::Login(token) => self.apply(&token).is_ok(),
+                Revoke::MustStore(token) => self.journal.is_some() && self.apply(&token).is_ok(),
+            };
             let revoker = self.clone();
             // A slow disk must not delay the next revocation. A link's limit of open calls bounds these tasks.
             self.node.spawn(async move {
                 let is_confirmed = is_applied && revoker.store().await.is_ok();
                 caller.answer(&is_confirmed);
             });
-        }
-    }
-
-    async fn describe_storage(self, mut calls: Calls<StoresRevocations>) {
-        while let Some((_, caller)) = calls.next().await {
-            caller.answer(&self.journal.is_some());
         }
     }
 
@@ -336,3 +317,17 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// A node that has just started is the most likely to lack revocations, so it compares more often.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn peer_of_release_0_6_finds_only_the_token_that_revokes_a_whole_user() {
+        let calls = [Revoke::Token, Revoke::Login, Revoke::MustStore];
+        let found = calls.map(|call| json!(call("x".to_owned()))["token"] == "x");
+        assert_eq!(found, [true, false, false]);
+    }
+}
