@@ -39,7 +39,7 @@ pub use jobs::{
 pub use mcp_agent::{
     AttachEvent, AttachRequest, AttachedWork, HistoryPlaces, McpAgentName, McpAgentNameError,
 };
-pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
+pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer, remaining_peers};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
 pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 pub use revocations::RevocationAnswer;

@@ -18,7 +18,7 @@ use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 use tidings::Node;
 use tidings::gateway::{Call, Calls};
-use tidings::view::{NodeRun, NodeSummary};
+use tidings::view::NodeRun;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking, yield_now};
 use tokio::time::{Instant, sleep, timeout};
@@ -26,7 +26,7 @@ use tracing::{error, info, warn};
 
 use self::journal::Journal;
 pub use self::journal::StoredRevocationsError;
-use crate::api::{NodeAnswer, RevocationAnswer};
+use crate::api::{RevocationAnswer, remaining_peers};
 use crate::auth::{Digests, Logins, REVOCATION_BYTES_MAX, REVOCATIONS_MAX, Revocation, TokenError};
 use crate::release_0_6;
 
@@ -139,7 +139,7 @@ impl Revoker {
             Some(_) => Revoke::Login(token.to_owned()),
             None => Revoke::Token(token.to_owned()),
         };
-        let sending = iter(self.members())
+        let sending = iter(remaining_peers(&self.node))
             .map(|peer| async move {
                 let is_confirmed = peer.live && self.call(&peer.run, call).await == Some(true);
                 (peer.run, is_confirmed)
@@ -162,18 +162,6 @@ impl Revoker {
             unconfirmed,
         };
         is_stored.then_some(answer).ok_or(RevokeError::NoDataDir)
-    }
-
-    /// Returns the peers that have neither left nor been removed from the cluster.
-    fn members(&self) -> Vec<NodeSummary> {
-        let mut peers = self.node.nodes();
-        peers.retain(|peer| !peer.is_self && !peer.left);
-        if peers.iter().any(|peer| !peer.live) {
-            let mut removed = NodeAnswer::all(&self.node);
-            removed.retain(|listed| listed.revoked);
-            peers.retain(|peer| removed.iter().all(|one| one.node != peer.run.node));
-        }
-        peers
     }
 
     fn apply(&self, token: &str) -> Result<Revocation, TokenError> {

@@ -131,6 +131,13 @@ impl NodeAnswer {
     }
 }
 
+/// Returns the peers that have neither left nor been revoked, including those that are down.
+pub fn remaining_peers(node: &Node) -> Vec<NodeSummary> {
+    let mut peers = node.nodes();
+    peers.retain(|peer| !peer.is_self && !peer.left && !is_revoked(node, peer));
+    peers
+}
+
 fn is_revoked(node: &Node, summary: &NodeSummary) -> bool {
     let issued_by = match (summary.is_self, summary.live) {
         (true, _) => node.certificate().map(|validity| validity.not_before()),

@@ -16,7 +16,7 @@ use tidings::gateway::{Call, CallBody};
 use tidings::jobs::JobState;
 use tidings::view::NodeRun;
 use tidings::{Node, NodeId};
-use tidings_servers::api::NodeAnswer;
+use tidings_servers::api::remaining_peers;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -81,14 +81,8 @@ impl CallBody for Answer {
 
 /// Returns the peers that can send their stores, and for each other member the reason why it cannot. This call blocks.
 pub(super) fn survey(node: &Node) -> (Vec<NodeRun>, Vec<String>) {
-    let mut revoked = NodeAnswer::all(node);
-    revoked.retain(|listed| listed.revoked);
-    let mut peers = node.nodes();
     // A node that has left has handed its jobs over.
-    peers.retain(|peer| {
-        !peer.is_self && !peer.left && revoked.iter().all(|one| one.node != peer.run.node)
-    });
-    let checks = iter(peers).map(async |peer| match peer.live {
+    let checks = iter(remaining_peers(node)).map(async |peer| match peer.live {
         true => call(node, &peer.run, Request::Check)
             .await
             .map(|_| peer.run),
