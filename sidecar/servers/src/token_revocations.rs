@@ -166,20 +166,17 @@ impl Revoker {
 
     fn apply(&self, token: &str) -> Result<Revocation, TokenError> {
         let applied = self.logins.revoke(token, self.node.unix_time());
-        match &applied {
-            Ok((
-                Revocation {
-                    identity, login, ..
-                },
-                true,
-            )) => match login {
-                Some(_) => info!(identity, "revoked a login of a user"),
-                None => info!(identity, "revoked the tokens of a user"),
-            },
-            Err(error @ TokenError::TooManyRevocations) => warn!("refused a revocation: {error}"),
+        if let Err(error @ TokenError::TooManyRevocations) = &applied {
+            warn!("refused a revocation: {error}");
+        }
+        let (revocation, is_new) = applied?;
+        let identity = &revocation.identity;
+        match revocation.login {
+            Some(_) if is_new => info!(identity, "revoked a login of a user"),
+            None if is_new => info!(identity, "revoked the tokens of a user"),
             _ => {}
         }
-        Ok(applied?.0)
+        Ok(revocation)
     }
 
     async fn accept(self, mut calls: Calls<Revoke>) {
@@ -203,10 +200,7 @@ impl Revoker {
             let knows_logins = digests.is_some();
             let is_wanted = |one: &Revocation| knows_logins || one.login.is_none();
             let digests = digests.unwrap_or_default();
-            let page = revocations.page(&digests, &after, PAGE_LENGTH, is_wanted);
-            let page = page.iter();
-            let page = page.map(|one| (one.identity.clone(), one.token.clone()));
-            caller.answer(&page.collect());
+            caller.answer(&revocations.page(&digests, &after, PAGE_LENGTH, is_wanted));
             yield_now().await;
         }
     }

@@ -50,8 +50,7 @@ pub(crate) struct Revocations(RwLock<List>);
 struct List {
     by_identity: BTreeMap<String, UserRevocations>,
     count: usize,
-    /// For each bucket of users, the XOR of the hashes of their revocations.
-    digests: BTreeMap<u8, u64>,
+    digests: Digests,
     /// The serial number of the newest entry.
     serial: u64,
     /// The revocations that were issued before this time have been removed.
@@ -72,8 +71,9 @@ struct Entry {
     serial: u64,
 }
 
-/// A summary of a list, which shows for which users two lists may differ.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A summary of a list, which shows for which users two lists may differ: for each bucket of users, the XOR
+/// of the hashes of their revocations.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Digests(BTreeMap<u8, u64>);
 
 impl Revocations {
@@ -139,36 +139,32 @@ impl Revocations {
     }
 
     pub(crate) fn digests(&self) -> Digests {
-        Digests(self.0.read().digests.clone())
+        self.0.read().digests.clone()
     }
 
-    /// Returns the revocations that a list with these digests may lack, for the identities that sort after
-    /// `after`. The page ends with the first user with whom it reaches `length`.
+    /// Returns the identities after `after`, with the tokens that a list with these digests may lack.
+    /// The page ends with the first user with whom it reaches `length`.
     pub(crate) fn page(
         &self,
         other: &Digests,
         after: &str,
         length: usize,
         is_wanted: impl Fn(&Revocation) -> bool,
-    ) -> Vec<Arc<Revocation>> {
+    ) -> Vec<(String, String)> {
         let list = self.0.read();
-        let differs: [bool; 256] = std::array::from_fn(|bucket| {
-            let bucket = &(bucket as u8);
-            list.digests.get(bucket) != other.0.get(bucket)
-        });
         let mut page = Vec::new();
-        if !differs.contains(&true) {
+        if list.digests == *other {
             return page;
         }
-        for (_, known) in list
-            .by_identity
-            .range::<str, _>((Excluded(after), Unbounded))
-        {
+        let differs = |bucket| list.digests.0.get(&bucket) != other.0.get(&bucket);
+        let differs: Vec<_> = (0..=u8::MAX).map(differs).collect();
+        let later = (Excluded(after), Unbounded);
+        for (identity, known) in list.by_identity.range::<str, _>(later) {
             if page.len() >= length {
                 break;
-            }
-            if differs[usize::from(known.bucket)] {
-                page.extend(known.all().filter(|one| is_wanted(one)).cloned());
+            } else if differs[usize::from(known.bucket)] {
+                let wanted = known.all().filter(|one| is_wanted(one));
+                page.extend(wanted.map(|one| (identity.clone(), one.token.clone())));
             }
         }
         page
@@ -200,19 +196,17 @@ impl List {
                 bucket: hash(identity) as u8,
                 entries: Vec::with_capacity(1),
             });
-        let bucket = known.bucket;
         let revocation = Arc::new(revocation);
-        let displaced = known.insert(Entry {
+        self.digests.toggle(known.bucket, &revocation);
+        let entry = Entry {
             revocation: Arc::clone(&revocation),
             serial,
-        });
-        self.count += 1;
-        self.toggle_digest(bucket, &revocation);
-        let Some(displaced) = displaced else {
+        };
+        let Some(displaced) = known.insert(entry) else {
+            self.count += 1;
             return true;
         };
-        self.count -= 1;
-        self.toggle_digest(bucket, &displaced.revocation);
+        self.digests.toggle(known.bucket, &displaced.revocation);
         displaced.revocation != revocation
     }
 
@@ -225,25 +219,24 @@ impl List {
             return;
         }
         self.horizon = horizon;
-        let mut expired = Vec::new();
         self.by_identity.retain(|_, known| {
             let has_expired = |entry: &mut Entry| entry.revocation.issued_at < horizon;
-            let entries = known.entries.extract_if(.., has_expired);
-            expired.extend(entries.map(|entry| (known.bucket, entry)));
+            for entry in known.entries.extract_if(.., has_expired) {
+                self.count -= 1;
+                self.digests.toggle(known.bucket, &entry.revocation);
+            }
             !known.entries.is_empty()
         });
-        self.count -= expired.len();
-        for (bucket, entry) in expired {
-            self.toggle_digest(bucket, &entry.revocation);
-        }
     }
+}
 
+impl Digests {
     /// Adds a revocation to the digest of its bucket, or takes it out again.
-    fn toggle_digest(&mut self, bucket: u8, revocation: &Revocation) {
-        let digest = self.digests.entry(bucket).or_default();
+    fn toggle(&mut self, bucket: u8, revocation: &Revocation) {
+        let digest = self.0.entry(bucket).or_default();
         *digest ^= hash(&revocation.token);
         if *digest == 0 {
-            self.digests.remove(&bucket);
+            self.0.remove(&bucket);
         }
     }
 }
