@@ -72,6 +72,8 @@ use crate::features::history::file::HistoryFile;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::Service;
 use crate::features::kept::file::KeptFile;
+use crate::features::quorum::lessees::Work;
+use crate::features::quorum::participant::Legacy;
 use crate::features::streams::local_streams::StreamStats;
 use crate::features::{explanation, schemas};
 use crate::session::inbox::Inbox;
@@ -558,6 +560,20 @@ impl Node {
 }
 
 impl Inner {
+    /// Returns the exclusive work that agents go on with after this node has left.
+    async fn legacy(&self) -> Legacy {
+        let (claims, data_dir) = (&self.sessions.claims, self.config.data_dir.as_deref());
+        let mut legacy = claims.legacy();
+        if legacy.is_on_disk && !stored_holders::store_last(claims, data_dir).await {
+            legacy.work = Work::CLAIMS;
+        }
+        #[cfg(feature = "jobs")]
+        {
+            legacy.work = legacy.work.and(self.jobs.router.legacy());
+        }
+        legacy
+    }
+
     async fn leave(&self, claims_released: impl Future<Output = ()>) {
         // The kept messages are written after the tasks have been cancelled.
         let dir_lock = self.dir_lock.upgrade();
@@ -585,9 +601,7 @@ impl Inner {
                 self.jobs.leave(drain / 4).await;
                 self.jobs_closed.cancel();
             };
-            let legacy = self.sessions.claims.legacy();
-            #[cfg(feature = "jobs")]
-            let legacy = legacy.and(self.jobs.router.legacy());
+            let legacy = self.legacy().await;
             let _ = tokio::join!(
                 jobs_left,
                 timeout(left() / 2, self.sessions.quorum.leave(legacy))

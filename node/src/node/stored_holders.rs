@@ -35,15 +35,12 @@ pub(super) fn store(claims: Arc<Claims>, data_dir: &Path) -> impl Future<Output 
     }
 }
 
-/// Stores the final state of the tickets. Call it after all tasks have ended.
-pub(super) async fn store_last(claims: &Claims, data_dir: Option<&Path>) {
-    if let Some(dir) = data_dir {
-        let _ = timeout(
-            INTERVAL,
-            store_changes(claims, &dir.join(FILE), &mut Some(0)),
-        )
-        .await;
-    }
+/// Stores the present tickets of a node that is stopping. Returns whether the disk has taken them in time.
+pub(super) async fn store_last(claims: &Claims, data_dir: Option<&Path>) -> bool {
+    let Some(dir) = data_dir else { return false };
+    let (path, mut version) = (dir.join(FILE), Some(0));
+    let storing = store_changes(claims, &path, &mut version);
+    timeout(INTERVAL, storing).await.is_ok()
 }
 
 async fn store_changes(claims: &Claims, path: &Path, version: &mut Option<u64>) {

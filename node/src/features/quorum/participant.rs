@@ -53,16 +53,6 @@ pub(crate) struct Legacy {
     pub(crate) is_on_disk: bool,
 }
 
-#[cfg(feature = "jobs")]
-impl Legacy {
-    pub(crate) fn and(self, more: Work) -> Self {
-        Self {
-            work: self.work.and(more),
-            ..self
-        }
-    }
-}
-
 /// A node's place among the voters, as far as its settings decide that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
