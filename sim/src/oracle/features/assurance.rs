@@ -34,6 +34,8 @@ pub struct Assurance {
     left: BTreeSet<MemberId>,
     /// The incarnations that a host considered down.
     down: BTreeSet<(usize, usize, Incarnation)>,
+    /// The incarnations, with their hosts, that have entered the view of each host's present node.
+    met: BTreeMap<usize, BTreeSet<(usize, Incarnation)>>,
     /// The highest number that a session has received from a publisher.
     newest: BTreeMap<(SessionNumber, SessionNumber), u64>,
     /// The step at which each host was last frozen or resumed.
@@ -48,6 +50,8 @@ pub struct Assurance {
 struct Message {
     step: u64,
     phase: Phase,
+    /// The incarnations, with their hosts, that had entered the view of the publisher's node.
+    met: BTreeSet<(usize, Incarnation)>,
     shown: BTreeSet<MemberId>,
     timeout_ms: u64,
     delivered: BTreeSet<MemberId>,
@@ -77,7 +81,21 @@ impl Oracle for Assurance {
                 self.down.insert((*on, *host, *incarnation));
             }
             TraceEvent::Leaving { host } => _ = self.leaving.insert(*host),
-            TraceEvent::Started { host, .. } => _ = self.leaving.remove(host),
+            TraceEvent::NodeUp {
+                on,
+                host,
+                incarnation,
+            } => {
+                _ = self
+                    .met
+                    .entry(*on)
+                    .or_default()
+                    .insert((*host, *incarnation))
+            }
+            TraceEvent::Started { host, .. } => {
+                self.leaving.remove(host);
+                self.met.remove(host);
+            }
             TraceEvent::Frozen { host, .. } => {
                 self.frozen.insert(*host, truth.step);
             }
@@ -88,7 +106,9 @@ impl Oracle for Assurance {
                 timeout_ms,
                 ..
             } => {
+                let met = self.met.get(&truth.sessions[*session].host);
                 let message = Message {
+                    met: met.cloned().unwrap_or_default(),
                     step: truth.step,
                     phase: truth.phase,
                     shown: shown.iter().copied().collect(),
@@ -276,9 +296,9 @@ impl Assurance {
             }
             Outcome::NodeLost if !message.is_resolved_while_leaving => {
                 let run = (publisher.host, receiver.host, receiver.incarnation);
-                // A node that ends before its gossip has arrived gets messages, but never enters the view.
-                let has_ended = truth.hosts[receiver.host].running != Some(receiver.incarnation);
-                match self.down.contains(&run) || has_ended {
+                // A node gets messages before its gossip has arrived, and can be lost without ever entering the view.
+                let is_unseen = !message.met.contains(&(receiver.host, receiver.incarnation));
+                match self.down.contains(&run) || is_unseen {
                     true => Ok(()),
                     false => Err("its node was never taken for dead"),
                 }
@@ -303,6 +323,11 @@ mod tests {
         /// Session 0 publishes two assured messages for the member.
         fn new() -> Self {
             let mut scene = Self::with_member();
+            scene.record(TraceEvent::NodeUp {
+                on: 0,
+                host: 1,
+                incarnation: 7.into(),
+            });
             (0..2).for_each(|number| scene.publish(number));
             scene
         }
