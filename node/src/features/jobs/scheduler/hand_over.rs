@@ -81,8 +81,11 @@ impl HandOver {
             .filter(|goal| self.stores.misses(**goal, &placed))
         {
             if *goal == Goal::Verified {
+                let is_widened = |old: &Row| self.only_gains_holders(&old.record, &new.record);
+                if !change.old.as_ref().is_some_and(is_widened) {
+                    self.secured_at = None;
+                }
                 // A further pass would send all records again.
-                self.secured_at = None;
                 if let Some(row) = ledger.tables.row(new.record.id)? {
                     ledger.reconcile(row, Event::HandOver(Goal::Verified))?;
                 }
@@ -91,6 +94,15 @@ impl HandOver {
             }
         }
         Ok(())
+    }
+
+    /// Whether a job keeps its owner and the staying holders on which it has relied so far.
+    fn only_gains_holders(&self, old: &Record, new: &Record) -> bool {
+        let (old, new) = (old.placement(), new.placement());
+        let mut staying = self.stores.holders(&old).peekable();
+        (old.is_open, old.owner) == (new.is_open, new.owner)
+            && staying.peek().is_some()
+            && staying.all(|store| new.holders.contains(&store))
     }
 
     pub(super) fn advance(

@@ -262,6 +262,22 @@ fn a_store_that_appears_late_does_not_undo_a_confirmed_hand_over() {
 }
 
 #[test]
+fn a_further_copy_that_is_under_way_does_not_undo_a_confirmed_hand_over() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    assert_eq!(hand_over(&mut cluster, [0]), [0]);
+    cluster.connect(0, 2);
+    cluster.connect(2, 0);
+    for node in [0, 2, 1, 0, 2, 1, 0] {
+        let effects = cluster.step(node);
+        cluster.deliver(node, effects.after_commit);
+        assert_eq!(cluster.nodes[0].stats.hand_over.unwrap().remaining, 0);
+    }
+    assert_eq!(cluster.status(0, id).unwrap().holders.len(), 3);
+}
+
+#[test]
 fn a_deletion_reaches_an_absent_holder_after_its_node_is_replaced() {
     let mut cluster = Cluster::unlinked(3);
     cluster.link([0, 1]);
