@@ -18,6 +18,7 @@ use self::matcher::{Match, Matcher};
 use self::stops::Stops;
 use super::ledger::{Change, Ledger};
 use super::retention::Retention;
+use super::runs;
 use super::serial::Serial;
 use super::step::{BATCH_MAX, Phase};
 use super::untried::Untried;
@@ -280,13 +281,18 @@ impl Dispatch {
             is_invited,
         } = found;
         let old = ledger.tables.indexed_row(id)?;
-        if old.due_ms <= ledger.time.earliest_ms {
-            // Many jobs have expired at once, and the retention has not got to this one.
+        // If many jobs expire at once, the retention may not have got to this one.
+        let has_expired = old.due_ms <= ledger.time.earliest_ms;
+        if has_expired || runs::is_overtaken(ledger, &old.record)? {
             self.matcher.free_slot(&node, worker);
             if is_invited {
                 self.matcher.invite(&node, worker);
             }
-            return retention.expire(ledger, old).map(|()| 0);
+            match has_expired {
+                true => retention.expire(ledger, old)?,
+                false => runs::cancel(ledger, old)?,
+            }
+            return Ok(0);
         }
         let content = ledger.tables.content(id)?;
         let bytes = content.bytes();

@@ -62,6 +62,23 @@ pub(super) fn current(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Res
     ledger.decide(Some(old), new).map(|()| run)
 }
 
+/// Whether a job is a run that a later one stands for. A former owner creates such a run while it is cut off.
+/// A run that a user has retried does not count.
+pub(super) fn is_overtaken(ledger: &mut Ledger<'_>, job: &Record) -> Result<bool> {
+    let Some(schedule) = job.run_of().filter(|_| job.status.round == 0) else {
+        return Ok(false);
+    };
+    let last = ledger.tables.last_run(schedule)?;
+    Ok(last.is_some_and(|last| last.record.id > job.id))
+}
+
+pub(super) fn cancel(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
+    let mut new = old.clone();
+    let status = &mut new.record.status;
+    ledger.time.enter(status, JobState::Cancelled);
+    ledger.decide(Some(old), new)
+}
+
 /// Returns the time for the id of a run. Ids grow even if the clock has stepped back.
 fn after(last: Option<Row>, unix_ms: u64) -> u64 {
     unix_ms.max(last.map_or(0, |last| last.record.id.run_ms() + 1))
@@ -137,12 +154,7 @@ pub(super) fn cancel_outdated(ledger: &mut Ledger<'_>, schedule: &Record) -> Res
     {
         return Ok(None);
     }
-    let mut new = old.clone();
-    ledger
-        .time
-        .enter(&mut new.record.status, JobState::Cancelled);
-    ledger.decide(Some(old), new)?;
-    Ok(Some(id))
+    cancel(ledger, old).map(|()| Some(id))
 }
 
 pub(super) fn follow(ledger: &mut Ledger<'_>, change: &Change) -> Result<()> {

@@ -465,3 +465,27 @@ fn a_start_without_words_is_the_same_on_the_next_day() {
         );
     }
 }
+
+#[test]
+fn a_run_of_a_former_owner_does_not_start_after_a_later_run() {
+    let mut cluster = Cluster::new(2);
+    cluster.receipt(0, hourly(""), Some(SCHEDULE));
+    cluster.suspend(1);
+    cluster.add_worker(0, 1);
+    cluster.pass(HOUR + MINUTE);
+    cluster.answer(0, done());
+    cluster.tell(0, JobMessage::Report(Report::Left(1)));
+    cluster.pass(HOUR);
+    cluster.suspend(0);
+
+    cluster.link([1]);
+    cluster.add_worker(1, 1);
+    for time in [MINUTE, HOUR] {
+        cluster.pass(time);
+        cluster.answer(1, done());
+    }
+    cluster.link(0..2);
+    cluster.add_worker(0, 1);
+    cluster.pass(MINUTE);
+    assert!(cluster.offers.is_empty());
+}
