@@ -85,7 +85,7 @@ import {
   type StopStreamOptions,
 } from "./stream-names.js";
 import { type StreamOptions, StreamWriter } from "./stream-writer.js";
-import { type Chunk, type FollowNamedOptions, type FollowOptions, StreamReaders } from "./streams.js";
+import { type Chunk, follow, followNamed, type FollowNamedOptions, type FollowOptions } from "./streams.js";
 import { type JoinOptions, Subscription } from "./subscription.js";
 import { traced, untraced } from "./tracing.js";
 import type { Revocation } from "./users.js";
@@ -126,7 +126,6 @@ export class Agent implements AsyncDisposable {
   readonly #claims: Claims;
   readonly #detours: Detours;
   readonly #directory: Directory;
-  readonly #streamReaders: StreamReaders;
   readonly #ties: Ties;
   readonly #runningJobs: RunningJobs;
 
@@ -138,7 +137,6 @@ export class Agent implements AsyncDisposable {
     this.#claims = new Claims(connection, this.#barrier);
     this.#detours = new Detours(connection);
     this.#directory = new Directory(connection.requests);
-    this.#streamReaders = new StreamReaders(connection);
     this.#ties = new Ties(connection);
     this.#runningJobs = new RunningJobs(connection, this.#ties);
   }
@@ -278,7 +276,7 @@ export class Agent implements AsyncDisposable {
    * chunks raise `MissingChunksError`, unless this call or the agent has an `onGap`.
    */
   follow(id: string, options: Input<FollowOptions> = {}): AsyncGenerator<Chunk, void, undefined> {
-    return this.#streamReaders.follow(id, followOptions(options));
+    return follow(this.#connection, id, followOptions(options));
   }
 
   /** Returns the newest stream with this name, or `undefined` if there is none. */
@@ -288,7 +286,7 @@ export class Agent implements AsyncDisposable {
 
   /** Follows the newest stream with this name. Raises `UnknownTargetError` if there is none. */
   followNamed(name: string, options: Input<FollowNamedOptions> = {}): AsyncGenerator<Chunk, void, undefined> {
-    return this.#streamReaders.followNamed(name, followNamedOptions(options));
+    return followNamed(this.#connection, name, followNamedOptions(options));
   }
 
   /**
@@ -302,13 +300,13 @@ export class Agent implements AsyncDisposable {
   /** Submits a job, and returns when it is stored. An interrupted submission is repeated, and stored only once. */
   async submit(topic: string, payload?: unknown, options: Input<SubmitOptions> = {}): Promise<SubmittedJob> {
     const given = submitOptions(options);
-    const job = await submit(this.#streamReaders, topic, payload, given);
+    const job = await submit(this.#connection, topic, payload, given);
     if (given.tiedTo !== undefined) this.#ties.add(given.tiedTo, job.id);
     return job;
   }
 
   job(id: string): JobHandle {
-    return new JobHandle(this.#streamReaders, id);
+    return new JobHandle(this.#connection, id);
   }
 
   /** Lists the jobs of all nodes. */

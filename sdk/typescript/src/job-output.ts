@@ -6,7 +6,7 @@ import { JobFailedError, MissingChunksError, StreamFailedError, UnknownTargetErr
 import { waitingFor } from "./handlers.js";
 import type { Requests } from "./requests.js";
 import { sleep, startTimer, stopTimer, type Timer } from "./runtime.js";
-import { Chunk, type FollowOptions, type StreamReaders } from "./streams.js";
+import { Chunk, follow, type FollowOptions } from "./streams.js";
 import { onAbort } from "./waiting.js";
 import { decodeBytes } from "./wire.js";
 
@@ -41,11 +41,10 @@ export class JobChunk extends Chunk {
 }
 
 export async function* followJob(
-  readers: StreamReaders,
+  connection: Connection,
   id: string,
   options: JobFollowOptions,
 ): AsyncGenerator<JobChunk, void, undefined> {
-  const { connection } = readers;
   let current: JobStream | undefined;
   let offset = options.offset ?? 0;
   /** Why the current stream has nothing more to read. */
@@ -70,7 +69,7 @@ export async function* followJob(
     else offset = 0;
     current = next;
     try {
-      for await (const chunk of followUntilReplaced(readers, id, next.stream, { ...options, offset })) {
+      for await (const chunk of followUntilReplaced(connection, id, next.stream, { ...options, offset })) {
         yield new JobChunk(chunk, next.attempt, source !== undefined && source !== next.stream);
         source = next.stream;
         offset = chunk.offset + 1;
@@ -87,7 +86,7 @@ export async function* followJob(
 
 /** A stream on a crashed node is aborted only after the hold, but its attempt may have resumed long before. */
 async function* followUntilReplaced(
-  readers: StreamReaders,
+  connection: Connection,
   id: string,
   stream: string,
   options: FollowOptions,
@@ -98,7 +97,7 @@ async function* followUntilReplaced(
   let timer: Timer | undefined;
   const check = async () => {
     const fired = timer;
-    const latest = await nextStream(readers.connection.requests, id, undefined, signal).catch(() => {});
+    const latest = await nextStream(connection.requests, id, undefined, signal).catch(() => {});
     if (timer !== fired || signal.aborted) return;
     const isReplaced = latest && "stream" in latest && latest.stream !== stream;
     if (isReplaced) reading.abort(new StreamFailedError(stream, "aborted"));
@@ -106,7 +105,7 @@ async function* followUntilReplaced(
   };
   try {
     timer = startTimer(check, SILENCE_MS);
-    for await (const chunk of readers.follow(stream, { ...options, signal }, id)) {
+    for await (const chunk of follow(connection, stream, { ...options, signal }, id)) {
       stopTimer(timer);
       timer = undefined;
       yield chunk;

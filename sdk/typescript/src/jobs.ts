@@ -1,6 +1,7 @@
 /** Submitting jobs, and looking at them. */
 
 import type * as answers from "./answers.js";
+import type { Connection } from "./connection.js";
 import { type Listing, listingOf, type Directory } from "./directory.js";
 import { encode } from "./encoding.js";
 import { describe, invalid, JobFailedError } from "./errors.js";
@@ -10,7 +11,6 @@ import { Payload, type Sender, verified } from "./message.js";
 import { callOptions, type Input, jobFollowOptions } from "./options.js";
 import type { Requests } from "./requests.js";
 import { randomNumber } from "./runtime.js";
-import type { StreamReaders } from "./streams.js";
 import { traced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
 import { checked, decodeBytes, duration, encodeHeaders, type Headers, isGiven } from "./wire.js";
@@ -149,13 +149,13 @@ class StoredPayload extends Payload {
 export class JobHandle {
   readonly id: string;
   readonly #requests: Requests;
-  readonly #readers: StreamReaders;
+  readonly #connection: Connection;
 
   /** @internal */
-  constructor(readers: StreamReaders, id: string) {
+  constructor(connection: Connection, id: string) {
     this.id = checked(id, "job id");
-    this.#requests = readers.connection.requests;
-    this.#readers = readers;
+    this.#requests = connection.requests;
+    this.#connection = connection;
   }
 
   /**
@@ -164,7 +164,7 @@ export class JobHandle {
    * If the whole output has expired, the last chunk `isResult`.
    */
   follow(options: Input<JobFollowOptions> = {}): AsyncGenerator<JobChunk, void, undefined> {
-    return followJob(this.#readers, this.id, jobFollowOptions(options));
+    return followJob(this.#connection, this.id, jobFollowOptions(options));
   }
 
   /**
@@ -213,8 +213,8 @@ export class SubmittedJob extends JobHandle {
   readonly runs: ScheduleRuns | undefined;
 
   /** @internal */
-  constructor(readers: StreamReaders, receipt: answers.JobReceipt) {
-    super(readers, receipt.id);
+  constructor(connection: Connection, receipt: answers.JobReceipt) {
+    super(connection, receipt.id);
     this.copies = receipt.copies;
     this.copiesOnDisk = receipt.copies_on_disk;
     this.memoryOnly = receipt.memory_only;
@@ -238,7 +238,7 @@ export function resultOf(requests: Requests, id: string, { timeout = Infinity, s
 }
 
 export async function submit(
-  readers: StreamReaders,
+  connection: Connection,
   topic: string,
   payload: unknown,
   options: SubmitOptions,
@@ -279,7 +279,7 @@ export async function submit(
   const isSerial = options.serial !== undefined;
   const subject = `$TIDINGS.job.${isSerial ? "serial" : isTimed ? "schedule" : "submit"}.${checked(topic)}`;
   const data = encode(payload);
-  const { requests } = readers.connection;
+  const { requests } = connection;
   let isKeyNew = needsKey;
   const receipt = await requests.repeat(subject, options, (signal) => {
     // This spares the search on other nodes. After the first attempt, one of them may have the job.
@@ -288,7 +288,7 @@ export async function submit(
     return requests.call<answers.JobReceipt>(subject, data, { timeout: options.timeout, signal, headers });
   });
   // Only this call can have stored a job with a new key before.
-  return new SubmittedJob(readers, needsKey ? { ...receipt, duplicate: false } : receipt);
+  return new SubmittedJob(connection, needsKey ? { ...receipt, duplicate: false } : receipt);
 }
 
 /** Returns the name of the local zone, if the node may need it to read these options. A node would assume UTC. */

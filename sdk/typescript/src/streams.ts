@@ -49,67 +49,60 @@ export class Chunk extends Payload {
   }
 }
 
-/** The streams that an agent reads. */
-export class StreamReaders {
-  readonly connection: Connection;
+type Chunks = AsyncGenerator<Chunk, void, undefined>;
 
-  constructor(connection: Connection) {
-    this.connection = connection;
-  }
+export function follow(connection: Connection, id: string, options: FollowOptions, job?: string): Chunks {
+  const pages = new Pages(connection, id, options.signal, job);
+  const chunks = read(connection, pages, id, options);
+  abandoned.register(chunks, pages);
+  return chunks;
+}
 
-  follow(id: string, options: FollowOptions, job?: string): AsyncGenerator<Chunk, void, undefined> {
-    const pages = new Pages(this.connection, id, options.signal, job);
-    const chunks = this.#read(pages, id, options);
-    abandoned.register(chunks, pages);
-    return chunks;
-  }
+export async function* followNamed(connection: Connection, name: string, options: FollowNamedOptions): Chunks {
+  const { id } = await findStream(connection.requests, name, options);
+  yield* follow(connection, id, options);
+}
 
-  async *followNamed(name: string, options: FollowNamedOptions): AsyncGenerator<Chunk, void, undefined> {
-    const { id } = await findStream(this.connection.requests, name, options);
-    yield* this.follow(id, options);
-  }
-
-  async *#read(pages: Pages, id: string, options: FollowOptions): AsyncGenerator<Chunk, void, undefined> {
-    if (!/-\d+-\d+$/.test(checked(id, "stream id")) && !isNamed(id)) throw invalid(`${id} is not a valid stream id`);
-    const first = options.offset ?? 0;
-    if (!Number.isInteger(first) || first < 0) throw invalid(`the offset must be a number of chunks, not ${first}`);
-    // The first character may begin in the chunks before the offset.
-    let offset = Math.max(first - UNFINISHED_BYTES_MAX, 0);
-    let unfinished: Unfinished = offset === 0 ? [] : undefined;
-    try {
-      for (;;) {
-        const { from, chunks, end, reason, writer_waits = false } = await pages.next(offset);
-        const missed = from - Math.max(offset, first);
-        if (missed > 0) this.#skip(id, missed, writer_waits, options);
-        if (from > offset) unfinished = undefined;
-        offset = from;
-        for (const data of chunks) {
-          options.signal?.throwIfAborted();
-          if (offset >= first) yield new Chunk(data, offset, unfinished);
-          unfinished = unfinishedAfter(unfinished, data);
-          offset++;
-        }
-        pages.confirm();
-        if (!end) continue;
-        if (end === "complete") return;
-        if (reason === "stopped" && isNamed(id)) throw new StreamStoppedError(id);
-        if (end === "failed" || !this.connection.requests.isSettling) throw new StreamFailedError(id, end, reason);
-        // The agent's new node may only believe that the writer's node is down.
-        pages.close();
-        await sleep(SETTLING_PAUSE_MS);
+async function* read(connection: Connection, pages: Pages, id: string, options: FollowOptions): Chunks {
+  if (!/-\d+-\d+$/.test(checked(id, "stream id")) && !isNamed(id)) throw invalid(`${id} is not a valid stream id`);
+  const first = options.offset ?? 0;
+  if (!Number.isInteger(first) || first < 0) throw invalid(`the offset must be a number of chunks, not ${first}`);
+  // The first character may begin in the chunks before the offset.
+  let offset = Math.max(first - UNFINISHED_BYTES_MAX, 0);
+  let unfinished: Unfinished = offset === 0 ? [] : undefined;
+  try {
+    for (;;) {
+      const { from, chunks, end, reason, writer_waits = false } = await pages.next(offset);
+      const missed = from - Math.max(offset, first);
+      if (missed > 0) skip(connection, id, missed, writer_waits, options);
+      if (from > offset) unfinished = undefined;
+      offset = from;
+      for (const data of chunks) {
+        options.signal?.throwIfAborted();
+        if (offset >= first) yield new Chunk(data, offset, unfinished);
+        unfinished = unfinishedAfter(unfinished, data);
+        offset++;
       }
-    } finally {
+      pages.confirm();
+      if (!end) continue;
+      if (end === "complete") return;
+      if (reason === "stopped" && isNamed(id)) throw new StreamStoppedError(id);
+      if (end === "failed" || !connection.requests.isSettling) throw new StreamFailedError(id, end, reason);
+      // The agent's new node may only believe that the writer's node is down.
       pages.close();
+      await sleep(SETTLING_PAUSE_MS);
     }
+  } finally {
+    pages.close();
   }
+}
 
-  #skip(id: string, count: number, writerWaits: boolean, { onGap }: GapOptions): void {
-    if (!this.connection.handlesGaps(onGap)) {
-      const advice = writerWaits
-        ? "its writer waits only for the fastest reader, so give each reader a stream, or pass onGap to read the rest"
-        : "write it with waitForReader, or pass onGap to read the rest";
-      throw new MissingChunksError("missing", `the stream ${id} no longer has the next ${count} chunks: ${advice}`);
-    }
-    this.connection.reportGap(onGap, { topic: `stream.${id}`, reason: "overflow", count });
+function skip(connection: Connection, id: string, count: number, writerWaits: boolean, { onGap }: GapOptions): void {
+  if (!connection.handlesGaps(onGap)) {
+    const advice = writerWaits
+      ? "its writer waits only for the fastest reader, so give each reader a stream, or pass onGap to read the rest"
+      : "write it with waitForReader, or pass onGap to read the rest";
+    throw new MissingChunksError("missing", `the stream ${id} no longer has the next ${count} chunks: ${advice}`);
   }
+  connection.reportGap(onGap, { topic: `stream.${id}`, reason: "overflow", count });
 }

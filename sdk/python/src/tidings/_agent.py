@@ -22,7 +22,7 @@ from ._claimants import ClaimInfo
 from ._claims import Claim, Claims
 from ._connection import STOP_SECONDS, Connection, Deadlines
 from ._detours import Detours
-from ._gaps import Gap, GapHandler, report
+from ._gaps import Gap, GapHandler
 from ._handlers import current_handler
 from ._headers import encode_headers
 from ._history import History, HistoryChange, HistoryRule
@@ -35,7 +35,7 @@ from ._opening import Opening, OpeningIterator
 from ._resuming import Resumer
 from ._stream_names import FoundStream
 from ._stream_writers import StreamWriter, open_stream
-from ._streams import StreamReader, Streams
+from ._streams import StreamReader
 from ._subscriptions import Subscription, Subscriptions
 from ._ties import Ties
 from ._times import default_zone, due_time
@@ -79,17 +79,15 @@ class Agent:
     Each call that waits for the node takes a `timeout`, which replaces the one of `connect`.
     """
 
-    def __init__(self, connection: Connection, name: str | None, on_gap: GapHandler | None) -> None:
+    def __init__(self, connection: Connection, name: str | None) -> None:
         self.name = name
         self._connection = connection
-        self._on_gap = on_gap
         self._subscriptions = Subscriptions(connection)
         self._resumer = Resumer(connection)
-        self._claims = Claims(self._subscriptions, self._resumer, on_gap)
+        self._claims = Claims(self._subscriptions, self._resumer)
         self._detours = Detours(connection)
         self._directory = Directory(connection)
-        self._streams = Streams(connection, on_gap)
-        self._ties = Ties(self._streams)
+        self._ties = Ties(connection)
         self._workers = Workers(connection, self._resumer, self._ties)
         self._renewal: TokenRenewal | None = None
         self._awaits_claims: asyncio.Future[None] = connection.loop.create_future()
@@ -136,7 +134,6 @@ class Agent:
 
         On a topic with a history, it begins after the cursor `since`, or else with the `last` messages, or else now.
         """
-        on_gap = on_gap or self._on_gap
         subscription = Subscription(self._subscriptions, topic, queue, on_gap, backlog_max, backlog_bytes_max)
         return OpeningIterator(self._subscriptions.join(subscription, metadata, since, last, wait_for_all, timeout))
 
@@ -244,7 +241,7 @@ class Agent:
         """
         history = await _history.read(self._connection, topic, since, last, self._connection.deadline(timeout))
         if history.gap:
-            report(self._connection, Gap(topic, "history"), self._on_gap)
+            self._connection.report_gap(Gap(topic, "history"))
         return history
 
     async def keep_history(
@@ -350,7 +347,7 @@ class Agent:
 
         Missing chunks raise `MissingChunksError`, unless this call or the agent has an `on_gap`.
         """
-        return StreamReader(self._streams, id, offset, on_gap or self._on_gap)
+        return StreamReader(self._connection, id, offset, on_gap)
 
     async def find_stream(
         self, name: str, *, wait: bool | float = False, after: str | None = None, timeout: float | None = None
@@ -454,12 +451,12 @@ class Agent:
         subject = f"$TIDINGS.job.{verb}.{checked_name(topic)}"
         needs_key = name is None and b"\r\ntidings-key:" not in block.lower()
         end = self._connection.deadline(timeout)
-        submit = functools.partial(_jobs.submit, self._streams, subject, encode(payload), block, needs_key, end)
+        submit = functools.partial(_jobs.submit, self._connection, subject, encode(payload), block, needs_key, end)
         return await (submit() if tied_to is None else self._ties.submit(tied_to, submit))
 
     def job(self, id: str) -> JobHandle:
         """Refers to a job that was submitted earlier, or by somebody else."""
-        return JobHandle(self._streams, id)
+        return JobHandle(self._connection, id)
 
     async def jobs(
         self,
@@ -655,7 +652,8 @@ def connect(
         prefixes = (answer_on,) if isinstance(answer_on, str) else tuple(answer_on)
         duration(stop_timeout)  # Raises an error for anything but a number of seconds.
         connection = Connection(dialer, timeout=timeout, answer_on=prefixes, stop_timeout=stop_timeout)
-        agent = Agent(connection, name, on_gap)
+        connection.on_gap = on_gap
+        agent = Agent(connection, name)
         try:
             await connection.open()
             await agent._subscriptions.listen_for_gaps()

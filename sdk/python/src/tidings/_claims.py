@@ -20,7 +20,6 @@ from urllib.parse import quote
 from . import errors
 from ._claimants import Claimant
 from ._connection import Observer
-from ._gaps import GapHandler
 from ._leases import ANSWER_SECONDS, Leases
 from ._messages import Message
 from ._resuming import Resumer
@@ -183,7 +182,7 @@ class Claim:
     # These two take most of a claim's memory, and a claim that serves as a lock needs neither.
     @functools.cached_property
     def _messages(self) -> Subscription:
-        return self._registry.subscriptions.for_claim(self.topic, self._registry.on_gap)
+        return self._registry.subscriptions.for_claim(self.topic)
 
     @functools.cached_property
     def _ended(self) -> asyncio.Event:
@@ -366,11 +365,10 @@ class Claim:
 class Claims(Observer):
     """All claims of an agent."""
 
-    def __init__(self, subscriptions: Subscriptions, resumer: Resumer, on_gap: GapHandler | None) -> None:
+    def __init__(self, subscriptions: Subscriptions, resumer: Resumer) -> None:
         self.subscriptions = subscriptions
         self.resumer = resumer
         self.connection = subscriptions.connection
-        self.on_gap = on_gap
         self.leases = Leases(self.connection)
         self.releases = asyncio.Semaphore(256)
         """Limits the releases under way, because the renewal of the other claims waits behind them."""

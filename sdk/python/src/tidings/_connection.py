@@ -5,6 +5,7 @@ It knows no feature. Features register as observers to learn of reconnects and o
 
 import asyncio
 import contextlib
+import inspect
 import itertools
 import json
 import os
@@ -14,10 +15,12 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from . import errors
+from ._gaps import Gap, GapHandler
 from ._headers import encode_headers
 from ._link.dialer import Dialer
 from ._link.link import Link
 from ._link.session import Operation, Receiver
+from ._tracing import trace_of
 from ._wire import logger
 from .errors import (
     DeniedError,
@@ -106,6 +109,8 @@ class Connection:
         self.stop_timeout = stop_timeout
         self.has_senders = dialer.has_senders
         self.answer_on = answer_on
+        self.on_gap: GapHandler | None = None
+        """Learns of the gaps of all readers that have no handler of their own."""
         self.observers: dict[Observer, None] = {}
         self.generation = 0
         """Counts lost connections. The node's reply subjects are valid only in the generation that received them."""
@@ -420,6 +425,17 @@ class Connection:
             yield
         finally:
             lock.release()
+
+    def report_gap(self, gap: Gap, handler: GapHandler | None = None) -> None:
+        async def call(handler: GapHandler) -> None:
+            with trace_of({}):
+                if inspect.isawaitable(outcome := handler(gap)):
+                    await outcome
+
+        if handler := handler or self.on_gap:
+            self.spawn(call(handler))
+        else:
+            logger.warning("%s", gap)
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Runs a task and logs its failure."""

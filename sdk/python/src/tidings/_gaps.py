@@ -1,13 +1,8 @@
 """Reports of lost messages."""
 
-import inspect
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal
-
-from ._connection import Connection
-from ._tracing import trace_of
-from ._wire import logger
 
 GapReason = Literal["reconnected", "overflow", "between-nodes", "history"]
 
@@ -37,15 +32,3 @@ class Gap:
 
 GapHandler = Callable[[Gap], object]
 """A function or coroutine function."""
-
-
-def report(connection: Connection, gap: Gap, handler: GapHandler | None) -> None:
-    async def call(handler: GapHandler) -> None:
-        with trace_of({}):
-            if inspect.isawaitable(outcome := handler(gap)):
-                await outcome
-
-    if handler is None:
-        logger.warning("%s", gap)
-    else:
-        connection.spawn(call(handler))

@@ -5,9 +5,10 @@ from typing import Self
 
 from . import _answers, errors
 from ._chunks import Chunk
-from ._gaps import Gap, GapHandler, report
+from ._connection import Connection
+from ._gaps import Gap, GapHandler
 from ._handlers import waiting_for
-from ._streams import StreamReader, Streams
+from ._streams import StreamReader
 from ._wire import bytes_from_json, duration, encode
 
 WAIT_SECONDS = 20
@@ -35,12 +36,12 @@ class JobChunk(Chunk):
 class JobReader:
     """An async iterator of the output of a job. Cancelling a call loses nothing."""
 
-    def __init__(self, streams: Streams, id: str, offset: int, attempt: int, on_gap: GapHandler | None) -> None:
+    def __init__(self, connection: Connection, id: str, offset: int, attempt: int, on_gap: GapHandler | None) -> None:
         if not all(isinstance(number, int) and number >= 0 for number in (offset, attempt)):
             raise errors.InvalidError(f"offset and attempt must be whole numbers, not {offset!r} and {attempt!r}")
         self.id = id
-        self._streams = streams
-        self._on_gap = on_gap
+        self._connection = connection
+        self._on_gap = on_gap or connection.on_gap
         self._current: _answers.JobStream | None = None
         """The node's description of the stream that was begun last."""
         self._reader: StreamReader | None = None
@@ -56,7 +57,7 @@ class JobReader:
         return self
 
     async def __anext__(self) -> JobChunk:
-        with waiting_for(self._streams.connection, self.id):
+        with waiting_for(self._connection, self.id):
             return await self._next()
 
     async def _next(self) -> JobChunk:
@@ -71,7 +72,7 @@ class JobReader:
                     return chunk
             except errors.MissingChunksError:
                 if self._on_gap:
-                    report(self._streams.connection, Gap(f"job.{self.id}", "overflow"), self._on_gap)
+                    self._connection.report_gap(Gap(f"job.{self.id}", "overflow"), self._on_gap)
                     self._has_ended = True
                 elif chunk := await self._result():
                     return chunk
@@ -105,7 +106,7 @@ class JobReader:
 
     async def _next_unless_replaced(self, reader: StreamReader) -> Chunk:
         """A stream on a crashed node is aborted only after the hold, but its attempt may have resumed long before."""
-        connection = self._streams.connection
+        connection = self._connection
         while True:
             try:
                 async with asyncio.timeout(SILENCE_SECONDS) as silence:
@@ -124,7 +125,7 @@ class JobReader:
 
     async def _ask(self) -> _answers.NextStream:
         """Returns the next stream, or the job if it has ended, or nothing after some time."""
-        connection = self._streams.connection
+        connection = self._connection
         subject = f"$TIDINGS.job.stream.{self.id}"
         request = encode({"after": self._current if self._end else None, "wait": duration(WAIT_SECONDS)})
 
@@ -152,11 +153,11 @@ class JobReader:
             self._current = stream
             self._offset = 0
             self._end = None
-        self._reader = StreamReader(self._streams, stream["stream"], self._offset, self._on_gap, self.id)
+        self._reader = StreamReader(self._connection, stream["stream"], self._offset, self._on_gap, self.id)
 
     async def _result(self) -> JobChunk | None:
         """Returns None if the result is empty, because such a chunk would hide the loss of the output."""
-        connection = self._streams.connection
+        connection = self._connection
         job: _answers.Job = await connection.query(f"$TIDINGS.job.get.{self.id}", b"", connection.deadline())
         if not (result := bytes_from_json(job.get("result", ""))):
             return None

@@ -14,7 +14,6 @@ from ._handlers import waiting_for
 from ._headers import Headers, with_header
 from ._job_output import PASSING_ERRORS, WAIT_SECONDS, JobReader
 from ._messages import Payload, Sender
-from ._streams import Streams
 from ._wire import bytes_from_json, checked_name, duration, encode
 
 ANSWER_SECONDS = 1
@@ -160,10 +159,9 @@ def jobs_in(page: _answers.JobPage) -> list[JobInfo]:
 class JobHandle:
     """Refers to a job by its id. It works on any node, and across reconnects."""
 
-    def __init__(self, streams: Streams, id: str) -> None:
+    def __init__(self, connection: Connection, id: str) -> None:
         self.id = checked_name(id, "job id")
-        self._streams = streams
-        self._connection = streams.connection
+        self._connection = connection
 
     def follow(self, offset: int = 0, *, attempt: int = 1, on_gap: GapHandler | None = None) -> JobReader:
         """Reads what the worker writes, until the job has ended. Raises `JobFailedError` unless the job is done.
@@ -173,7 +171,7 @@ class JobHandle:
         If the job is done and its output has expired, the last chunk `is_result`. Other missing chunks raise
         `MissingChunksError`. If this call or the agent has an `on_gap`, both cases are reported to that instead.
         """
-        return JobReader(self._streams, self.id, offset, attempt, on_gap or self._streams.on_gap)
+        return JobReader(self._connection, self.id, offset, attempt, on_gap)
 
     async def result(self, timeout: float | None = None) -> Payload:
         """Waits until the job has ended, by default without a time limit. Raises `JobFailedError` unless it is done."""
@@ -242,8 +240,8 @@ class JobHandle:
 class SubmittedJob(JobHandle):
     """A job that is stored, with the receipt of its submission."""
 
-    def __init__(self, streams: Streams, receipt: _answers.JobReceipt) -> None:
-        super().__init__(streams, receipt["id"])
+    def __init__(self, connection: Connection, receipt: _answers.JobReceipt) -> None:
+        super().__init__(connection, receipt["id"])
         self.copies: int = receipt["copies"]
         self.copies_on_disk: int = receipt["copies_on_disk"]
         self.memory_only: bool = receipt["memory_only"]
@@ -273,10 +271,9 @@ async def change_all(
 
 
 async def submit(
-    streams: Streams, subject: str, data: bytes, headers: bytes, needs_key: bool, deadline: float
+    connection: Connection, subject: str, data: bytes, headers: bytes, needs_key: bool, deadline: float
 ) -> SubmittedJob:
     """Repeats a submission until it is stored. A key or the name of a schedule makes that safe."""
-    connection = streams.connection
     repeated = block = headers
     if needs_key:
         repeated = with_header(headers, "Tidings-Key", os.urandom(16).hex())
@@ -292,4 +289,4 @@ async def submit(
     receipt: _answers.JobReceipt = await connection.repeating(attempt, deadline)
     if needs_key:
         receipt["duplicate"] = False  # Only this call can have stored the job before.
-    return SubmittedJob(streams, receipt)
+    return SubmittedJob(connection, receipt)

@@ -8,7 +8,7 @@ from typing import Self
 
 from ._chunks import SPLIT_BYTES_MAX, Chunk
 from ._connection import Connection
-from ._gaps import Gap, GapHandler, report
+from ._gaps import Gap, GapHandler
 from ._stream_pages import Page, Pages
 from ._wire import checked_name
 from .errors import InvalidError, MissingChunksError, StreamFailedError, StreamStoppedError
@@ -17,36 +17,28 @@ _OTHER_REQUESTS = ("open", "push", "finish", "fail", "find", "stop")
 """These share their prefix with the request to read a stream, so they must not pass for an id."""
 
 
-class Streams:
-    """The state that the stream readers of an agent share."""
-
-    def __init__(self, connection: Connection, on_gap: GapHandler | None) -> None:
-        self.connection = connection
-        self.on_gap = on_gap
-
-
 class StreamReader:
     """An async iterator of the chunks of a stream. The node stops sending when you drop the iterator."""
 
     def __init__(
-        self, streams: Streams, id: str, offset: int, on_gap: GapHandler | None, job: str | None = None
+        self, connection: Connection, id: str, offset: int, on_gap: GapHandler | None, job: str | None = None
     ) -> None:
         if checked_name(id, "stream id").partition(".")[0] in _OTHER_REQUESTS:
             raise InvalidError(f"{id!r} is not a valid stream id")
         self.id = id
         self.offset = offset
         """The offset of the next chunk. Pass it to `follow` to resume later."""
-        self._connection = streams.connection
-        self._on_gap = on_gap
+        self._connection = connection
+        self._on_gap = on_gap or connection.on_gap
         self._job = job
-        self._pages = Pages(streams.connection, id, job)
+        self._pages = Pages(connection, id, job)
         self._page = Page(offset, [], None, None)
         self._chunks: deque[bytes] = deque()
         self._lead_in = min(offset, SPLIT_BYTES_MAX) if isinstance(offset, int) and offset > 0 else 0
         """The chunks before `offset` that are still to be read, because a character may begin in them."""
         self._preceding = b""
         # A `break` does not tell an iterator that its loop has ended.
-        weakref.finalize(self, _close_soon, streams.connection.loop, self._pages)
+        weakref.finalize(self, _close_soon, connection.loop, self._pages)
 
     def __aiter__(self) -> Self:
         return self
@@ -96,7 +88,7 @@ class StreamReader:
                 f"the stream {self.id} no longer has {count} chunks from offset {self.offset}: "
                 f"{advice}, or pass on_gap to read the rest"
             )
-        report(self._connection, Gap(f"stream.{self.id}", "overflow", count), self._on_gap)
+        self._connection.report_gap(Gap(f"stream.{self.id}", "overflow", count), self._on_gap)
         self.offset += count
 
     async def _end(self, state: str, reason: str | None) -> None:

@@ -10,7 +10,7 @@ from . import _history
 from ._backlog import Backlog
 from ._bookmarks import NOTICES, Bookmark, bookmark_for
 from ._connection import PRESENCE_PREFIX, Connection, Listener, Observer
-from ._gaps import Gap, GapHandler, GapReason, report
+from ._gaps import Gap, GapHandler, GapReason
 from ._messages import Message
 from ._wire import checked_name, duration, encode, logger
 from .errors import DeniedError, DisconnectedError, InvalidError, LimitReachedError, TidingsError
@@ -165,7 +165,7 @@ class Subscription:
             self._dropped = 0
 
     def _report(self, reason: GapReason, count: int | None) -> None:
-        report(self._connection, Gap(self.topic, reason, count), self._on_gap)
+        self._connection.report_gap(Gap(self.topic, reason, count), self._on_gap)
 
     def _report_reconnect(self) -> None:
         if not self._bookmark or self._bookmark.has_missed:
@@ -245,9 +245,9 @@ class Subscriptions(Observer):
             raise
         return subscription
 
-    def for_claim(self, topic: str, on_gap: GapHandler | None) -> Subscription:
+    def for_claim(self, topic: str) -> Subscription:
         """Returns a subscription that only buffers messages and reports gaps. The claim feeds it and ends it."""
-        subscription = Subscription(self, topic, None, on_gap, BACKLOG_MAX, BACKLOG_BYTES_MAX)
+        subscription = Subscription(self, topic, None, None, BACKLOG_MAX, BACKLOG_BYTES_MAX)
         self._of_claims.add(subscription)
         return subscription
 

@@ -5,16 +5,16 @@ import contextlib
 import re
 from collections.abc import Awaitable, Callable
 
+from ._connection import Connection
 from ._handlers import leave_handler
 from ._jobs import JobHandle, SubmittedJob
-from ._streams import Streams
 from ._wire import logger
 from .errors import InvalidError, JobFailedError, JobStateError, Reject, TidingsError, UnknownTargetError
 
 
 class Ties:
-    def __init__(self, streams: Streams) -> None:
-        self._streams = streams
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
         self._children: dict[str, set[str]] = {}
         """The ids of the tied jobs, by the id of the parent that is being watched."""
 
@@ -33,7 +33,7 @@ class Ties:
     async def admit(self, parent: str, child: str) -> None:
         """Ties a job that a worker has got, because its submitter may have ended. May raise `Reject`."""
         try:
-            state = (await JobHandle(self._streams, parent).info()).state
+            state = (await JobHandle(self._connection, parent).info()).state
         except TidingsError:  # The parent is forgotten, or this agent may not see it.
             return
         if state == "cancelled":
@@ -43,7 +43,7 @@ class Ties:
 
     def _tie(self, parent: str, child: str) -> None:
         if parent not in self._children:
-            self._streams.connection.spawn(self._watch(JobHandle(self._streams, parent)))
+            self._connection.spawn(self._watch(JobHandle(self._connection, parent)))
         self._children.setdefault(parent, set()).add(child)
 
     async def _watch(self, parent: JobHandle) -> None:
@@ -54,19 +54,14 @@ class Ties:
             while end.state == "cancelled" and self._children[parent.id]:
                 await self._cancel(self._children[parent.id].pop())
         except TidingsError as error:
-            if not self._streams.connection.ended.done():
+            if not self._connection.ended.done():
                 logger.warning("jobs are no longer tied to the job %s: %s", parent.id, error)
         finally:
             del self._children[parent.id]
 
     async def _cancel(self, id: str) -> None:
-        connection = self._streams.connection
-
-        async def cancel(_deadline: float) -> None:
-            await JobHandle(self._streams, id).cancel()
-
         try:
             with contextlib.suppress(JobStateError, UnknownTargetError):  # It is done.
-                await connection.repeating(cancel, connection.deadline())
+                await self._connection.query(f"$TIDINGS.job.cancel.{id}", b"", self._connection.deadline())
         except TidingsError as error:
             logger.warning("cannot cancel the job %s with its parent: %s", id, error)
