@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 ANSWERS = (
-    "AgentPage ClaimPage HistoryChange HistoryPage HistoryRules JobChanges JobPage JobReceipt MemberPage NextStream "
+    "Agent ClaimInfo HistoryChange HistoryPage HistoryRules JobChanges Job JobReceipt MarkedMember NextStream "
     "Outcomes Receipt StopEvent WatchEvent"
 )
 """The components that the SDKs parse. The types to which these refer are printed too."""

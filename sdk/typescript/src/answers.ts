@@ -24,12 +24,6 @@ export interface Agent {
   workers_total: number;
 }
 
-export interface AgentPage {
-  agents: Array<Agent>;
-  next: string | null;
-  unanswered: Array<string>;
-}
-
 export interface Claimant {
   agent?: string;
   fence?: number;
@@ -49,11 +43,6 @@ export interface ClaimInfo {
   standbys: Array<Claimant>;
   topic: string;
   wait?: ClaimWait;
-}
-
-export interface ClaimPage {
-  claims: Array<ClaimInfo>;
-  next?: string;
 }
 
 export interface HistoryChange {
@@ -178,12 +167,6 @@ export interface Job {
   worker_node?: string;
 }
 
-export interface JobPage {
-  jobs: Array<Job>;
-  next: string | null;
-  unanswered: Array<string>;
-}
-
 export interface JobReceipt {
   copies: number;
   copies_on_disk: number;
@@ -202,16 +185,6 @@ export interface MarkedMember {
   queue: string | null;
   self?: boolean;
   topic?: string;
-}
-
-export interface MemberPosition {
-  member: string;
-  node: string;
-}
-
-export interface MemberPage {
-  members: Array<MarkedMember>;
-  next: MemberPosition | null;
 }
 
 export interface JobStream {

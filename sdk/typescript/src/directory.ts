@@ -3,9 +3,9 @@
 import type * as answers from "./answers.js";
 import { type Claimant, TooLargeError } from "./errors.js";
 import { verified } from "./message.js";
-import type { RequestOptions, Requests } from "./requests.js";
+import type { Requests } from "./requests.js";
 import { type CallOptions, Turns } from "./waiting.js";
-import { checked, hasWildcard } from "./wire.js";
+import { checked, hasWildcard, isGiven } from "./wire.js";
 
 export type Metadata = Record<string, unknown>;
 
@@ -51,10 +51,9 @@ export interface ClaimInfo {
 /** A list to which every node contributes. `unanswered` names the live nodes whose part is missing. */
 export type Listing<T> = T[] & { unanswered: string[] };
 
-interface Page {
-  next?: unknown;
-  unanswered?: string[];
-}
+type ListName = "members" | "agents" | "claims" | "jobs";
+/** A page has its items under the name of its list. */
+type Page<Item> = Record<ListName, Item[]> & { next?: unknown; unanswered?: string[] };
 
 const PAGE_ITEMS = 500;
 /** The number of pages that a node builds for one client at a time. */
@@ -66,6 +65,15 @@ export function memberOf(answer: answers.MarkedMember, asked: string): Member {
   return { id: member, node, agent: agent ?? undefined, address, topic, queue: queue ?? undefined, metadata };
 }
 
+function agentOf({ node, agent, identity, topics }: answers.Agent): AgentInfo {
+  const members = topics.map((subscription) => memberOf({ ...subscription, node, agent }, subscription.topic));
+  return { node, name: agent ?? undefined, identity: verified(identity ?? undefined), topics: members };
+}
+
+function claimOf({ topic, holder, standbys, standby_count }: answers.ClaimInfo): ClaimInfo {
+  return { topic, holder, standbys, standbyCount: standby_count };
+}
+
 export class Directory {
   readonly #requests: Requests;
   readonly #turns = new Turns(PAGES_MAX);
@@ -75,64 +83,45 @@ export class Directory {
   }
 
   async members(topic: string, options: MembersOptions): Promise<Member[]> {
-    const pages = await this.pages<answers.MemberPage>(
-      `$TIDINGS.members.${checked(topic)}`,
-      { matching: true },
-      options,
-    );
-    const members = pages.flatMap((page) => page.members).filter(({ self }) => options.includeSelf || !self);
-    return members.map((member) => memberOf(member, topic));
+    const subject = `$TIDINGS.members.${checked(topic)}`;
+    const { items } = await this.collect<answers.MarkedMember>(subject, "members", { matching: true }, options);
+    return items.filter(({ self }) => options.includeSelf || !self).map((member) => memberOf(member, topic));
   }
 
   async agents(options: CallOptions): Promise<Listing<AgentInfo>> {
-    const pages = await this.pages<answers.AgentPage>("$TIDINGS.agents", {}, options);
-    return listingOf(pages, (page) =>
-      page.agents.map(({ node, agent, identity, topics }) => ({
-        node,
-        name: agent ?? undefined,
-        identity: verified(identity ?? undefined),
-        topics: topics.map((subscription) => memberOf({ ...subscription, node, agent }, subscription.topic)),
-      })),
-    );
+    const { items, unanswered } = await this.collect<answers.Agent>("$TIDINGS.agents", "agents", {}, options);
+    return Object.assign(items.map(agentOf), { unanswered });
   }
 
   async claims(topic: string | undefined, options: CallOptions): Promise<ClaimInfo[]> {
-    const pages = await this.pages<answers.ClaimPage>("$TIDINGS.claims", { topic }, options);
-    return pages
-      .flatMap((page) => page.claims)
-      .map(({ topic, holder, standbys, standby_count }) => ({ topic, holder, standbys, standbyCount: standby_count }));
+    const { items } = await this.collect<answers.ClaimInfo>("$TIDINGS.claims", "claims", { topic }, options);
+    return items.map(claimOf);
   }
 
-  /** Fetches the pages of a list, until there are no more or `isEnough` says so. The timeout applies to each page. */
-  async pages<T extends Page>(
-    subject: string,
-    query: object,
-    options: RequestOptions,
-    isEnough?: (page: T) => boolean,
-  ): Promise<T[]> {
-    const pages: T[] = [];
+  /** Returns all items of a list, or the first `itemsMax`. The timeout applies to each page. */
+  async collect<Item>(subject: string, list: ListName, query: object, options: CallOptions, itemsMax = Infinity) {
+    const items: Item[] = [];
+    const unanswered = new Set<string>();
+    let after: unknown;
     let limit = PAGE_ITEMS;
-    while (pages.length === 0 || pages.at(-1)?.next != null) {
-      const payload = JSON.stringify({ ...query, limit, after: pages.at(-1)?.next });
+    for (;;) {
+      const payload = JSON.stringify({ ...query, limit, after });
       const fetch = (signal: AbortSignal) =>
-        this.#requests.call<T>(subject, payload, { ...options, signal, isPoll: true });
+        this.#requests.call<Page<Item>>(subject, payload, { ...options, signal, isPoll: true });
       try {
         const page = await this.#requests.repeat(subject, options, (signal) =>
           this.#turns.run(signal, () => fetch(signal)),
         );
-        pages.push(page);
-        if (isEnough?.(page)) break;
+        items.push(...page[list]);
+        page.unanswered?.forEach((node) => unanswered.add(node));
+        after = page.next;
+        if (!isGiven(after) || items.length >= itemsMax) break;
       } catch (error) {
         // A page must fit into the role's payload limit.
         if (limit === 1 || !(error instanceof TooLargeError)) throw error;
         limit = Math.ceil(limit / 4);
       }
     }
-    return pages;
+    return { items: items.slice(0, itemsMax), unanswered: [...unanswered] };
   }
-}
-
-export function listingOf<P extends Page, T>(pages: P[], itemsOf: (page: P) => T[]): Listing<T> {
-  const unanswered = [...new Set(pages.flatMap((page) => page.unanswered ?? []))];
-  return Object.assign(pages.flatMap(itemsOf), { unanswered });
 }

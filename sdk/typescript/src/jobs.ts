@@ -2,7 +2,7 @@
 
 import type * as answers from "./answers.js";
 import type { Connection } from "./connection.js";
-import { type Listing, listingOf, type Directory } from "./directory.js";
+import type { Directory, Listing } from "./directory.js";
 import { encode } from "./encoding.js";
 import { describe, invalid, JobFailedError } from "./errors.js";
 import { currentHandler, waitingFor } from "./handlers.js";
@@ -322,15 +322,10 @@ export async function listJobs(
   pattern: string | undefined,
   options: JobsOptions,
 ): Promise<Listing<JobInfo>> {
-  const { state, parent, payloads, limit = Infinity } = options;
-  const serial = options.serial?.toString();
-  let count = 0;
-  const isEnough = (page: answers.JobPage) => (count += page.jobs.length) >= limit;
-  const request = { pattern, state, serial, parent, payloads };
-  const pages = await directory.pages("$TIDINGS.job.list", request, options, isEnough);
-  const jobs = listingOf(pages, (page) => page.jobs.map(infoOf));
-  jobs.splice(limit);
-  return jobs;
+  const { state, parent, payloads, limit } = options;
+  const query = { pattern, state, serial: options.serial?.toString(), parent, payloads };
+  const found = await directory.collect<answers.Job>("$TIDINGS.job.list", "jobs", query, options, limit);
+  return Object.assign(found.items.map(infoOf), { unanswered: found.unanswered });
 }
 
 function runsOf({ next_ms, last_outcome, failed_in_a_row, skipped, warnings }: answers.JobRuns): ScheduleRuns {

@@ -139,11 +139,16 @@ class Agent:
 
     async def members(self, topic: str, *, include_self: bool = False, timeout: float | None = None) -> list[Member]:
         """Lists the other agents' subscriptions that overlap a topic or pattern."""
-        return await self._directory.members(topic, include_self, timeout)
+
+        def convert(fields: _answers.MarkedMember) -> Member | None:
+            return Member._of(fields, topic) if include_self or not fields.get("self") else None
+
+        subject = f"$TIDINGS.members.{checked_name(topic)}"
+        return list(await self._directory.collect(subject, "members", convert, {"matching": True}, timeout))
 
     async def agents(self, *, timeout: float | None = None) -> Listing[AgentInfo]:
         """Lists the agents on all nodes."""
-        return await self._directory.agents(timeout)
+        return await self._directory.collect("$TIDINGS.agents", "agents", AgentInfo._of, {}, timeout)
 
     def watch(self, pattern: str, *, timeout: float | None = None) -> OpeningIterator[Watch, WatchEvent]:
         """Follows the members of a topic or pattern, and the nodes. Returns when the present members are known."""
@@ -172,7 +177,8 @@ class Agent:
 
     async def claims(self, pattern: str | None = None, *, timeout: float | None = None) -> list[ClaimInfo]:
         """Lists the claimed topics with their holders and standbys."""
-        return await self._directory.claims(pattern, timeout)
+        options = {"topic": pattern}
+        return list(await self._directory.collect("$TIDINGS.claims", "claims", ClaimInfo._of, options, timeout))
 
     async def publish(
         self,
@@ -473,7 +479,7 @@ class Agent:
         key = None if serial is None else str(serial)
         given = {"pattern": pattern, "state": state, "serial": key, "parent": parent, "payloads": payloads}
         options = {name: value for name, value in given.items() if value is not None}
-        return await self._directory.collect("$TIDINGS.job.list", _jobs.jobs_in, options, timeout, limit)
+        return await self._directory.collect("$TIDINGS.job.list", "jobs", JobInfo._of, options, timeout, limit)
 
     async def cancel_jobs(
         self,

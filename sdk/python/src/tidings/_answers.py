@@ -31,13 +31,6 @@ class Agent(TypedDict):
 
 
 @final
-class AgentPage(TypedDict):
-    agents: list[Agent]
-    next: str | None
-    unanswered: list[str]
-
-
-@final
 class Claimant(TypedDict):
     agent: NotRequired[str]
     fence: NotRequired[int]
@@ -68,12 +61,6 @@ class ClaimInfo(TypedDict):
     standbys: list[Claimant]
     topic: str
     wait: NotRequired[ClaimWait]
-
-
-@final
-class ClaimPage(TypedDict):
-    claims: list[ClaimInfo]
-    next: NotRequired[str]
 
 
 @final
@@ -214,13 +201,6 @@ class Job(TypedDict):
 
 
 @final
-class JobPage(TypedDict):
-    jobs: list[Job]
-    next: str | None
-    unanswered: list[str]
-
-
-@final
 class JobReceipt(TypedDict):
     copies: int
     copies_on_disk: int
@@ -240,18 +220,6 @@ class MarkedMember(TypedDict):
     queue: str | None
     self: NotRequired[bool]
     topic: NotRequired[str]
-
-
-@final
-class MemberPosition(TypedDict):
-    member: str
-    node: str
-
-
-@final
-class MemberPage(TypedDict):
-    members: list[MarkedMember]
-    next: MemberPosition | None
 
 
 @final

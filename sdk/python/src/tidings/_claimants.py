@@ -37,7 +37,3 @@ class ClaimInfo:
         holder = fields.get("holder")
         standbys = [Claimant._of(standby) for standby in fields["standbys"]]
         return cls(fields["topic"], Claimant._of(holder) if holder else None, standbys, fields["standby_count"])
-
-
-def claims_in(page: _answers.ClaimPage) -> list[ClaimInfo]:
-    return [ClaimInfo._of(claim) for claim in page["claims"]]

@@ -152,10 +152,6 @@ def _time(unix_ms: int) -> datetime:
     return datetime.fromtimestamp(unix_ms / 1000, UTC)
 
 
-def jobs_in(page: _answers.JobPage) -> list[JobInfo]:
-    return [JobInfo._of(job) for job in page["jobs"]]
-
-
 class JobHandle:
     """Refers to a job by its id. It works on any node, and across reconnects."""
 

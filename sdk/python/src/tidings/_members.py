@@ -1,4 +1,4 @@
-"""Lists of members, agents and claims."""
+"""Members and agents, and the pager of all lists."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -6,13 +6,11 @@ from dataclasses import dataclass, field
 from typing import Any, Self, TypeVar
 
 from . import _answers
-from ._claimants import ClaimInfo, claims_in
 from ._connection import Connection
-from ._wire import checked_name, encode, has_wildcard
+from ._wire import encode, has_wildcard
 from .errors import TooLargeError
 
 T = TypeVar("T")
-Page = _answers.AgentPage | _answers.ClaimPage | _answers.JobPage | _answers.MemberPage
 
 PAGE_ITEMS = 1000
 PAGES_AT_ONCE = 4
@@ -106,31 +104,16 @@ class Directory:
         self._connection = connection
         self._slots = asyncio.Semaphore(PAGES_AT_ONCE)
 
-    async def members(self, topic: str, include_self: bool, timeout: float | None) -> list[Member]:
-        def members_in(page: _answers.MemberPage) -> list[Member]:
-            return [Member._of(fields, topic) for fields in page["members"] if include_self or not fields.get("self")]
-
-        subject = f"$TIDINGS.members.{checked_name(topic)}"
-        return list(await self.collect(subject, members_in, {"matching": True}, timeout))
-
-    async def agents(self, timeout: float | None) -> Listing[AgentInfo]:
-        def agents_in(page: _answers.AgentPage) -> list[AgentInfo]:
-            return [AgentInfo._of(fields) for fields in page["agents"]]
-
-        return await self.collect("$TIDINGS.agents", agents_in, {}, timeout)
-
-    async def claims(self, pattern: str | None, timeout: float | None) -> list[ClaimInfo]:
-        return list(await self.collect("$TIDINGS.claims", claims_in, {"topic": pattern}, timeout))
-
     async def collect(
         self,
         subject: str,
-        items_in: Callable[[Any], list[T]],
+        key: str,
+        convert: Callable[[Any], T | None],
         options: Mapping[str, object],
         timeout: float | None,
         limit: int | None = None,
     ) -> Listing[T]:
-        """Returns the items of the pages: all of them, or the first `limit`."""
+        """Returns the items that the pages have under `key`: all, or the first `limit`. `convert` may skip items."""
         items: Listing[T] = Listing()
         deadlines = self._connection.deadlines(timeout)
         request = dict(options)
@@ -140,16 +123,14 @@ class Directory:
             try:
                 # Without a timeout of its own, a call may queue behind any number of others.
                 async with self._slots if timeout is None else self._connection.turn(self._slots, deadlines()):
-                    answer = await self._connection.query(subject, encode(request), deadlines())
+                    page = await self._connection.query(subject, encode(request), deadlines())
             except TooLargeError:
                 if page_items == 1:
                     raise
                 page_items = max(page_items // 4, 1)
                 continue
-            items += items_in(answer)
-            page: Page = answer
-            if "unanswered" in page:
-                items.unanswered = tuple(sorted({*items.unanswered, *page["unanswered"]}))
+            items += filter(None, map(convert, page[key]))
+            items.unanswered = tuple(sorted({*items.unanswered, *page.get("unanswered", ())}))
             if page.get("next") is None:
                 break
             request["after"] = page["next"]
