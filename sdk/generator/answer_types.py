@@ -14,6 +14,18 @@ ANSWERS = (
     "Outcomes Receipt StopEvent WatchEvent"
 )
 """The components that the SDKs parse. The types to which these refer are printed too."""
+UNREAD = {
+    "ClaimInfo": "wait",
+    "Claimant": "topic",
+    "JobReceipt": "job",
+    "LeftEvent": "node scope topic",
+    "Membership": "scope",
+    "MessageEvent": "age_s headers_omitted part reply_to",
+    "NodeDownEvent": "left",
+    "Outcomes": "wait_for",
+    "StopEvent": "token",
+}
+"""The fields that no SDK reads. They are left out, together with the types to which only they refer."""
 NOTICE = "The JSON that a node answers. sdk/generate writes this file from docs/reference/openapi.json."
 
 Schema = dict[str, Any]
@@ -27,6 +39,7 @@ class Field:
 
 
 class Python:
+    unread = UNREAD | {"Agent": "scope"}
     header = f'"""{NOTICE}"""\n\nfrom typing import Any, Literal, NotRequired, TypedDict, final'
     string, integer, number, boolean, null, object = "str", "int", "float", "bool", "None", "dict[str, Any]"
     array = "list[{}]"
@@ -36,17 +49,22 @@ class Python:
     def literals(self, values: list[str]) -> str:
         return f"Literal{json.dumps(values)}"
 
-    def record(self, name: str, fields: list[Field]) -> str:
+    def record(self, name: str, fields: list[Field], base: str | None) -> str:
         types = {field.name: field.type if field.is_required else f"NotRequired[{field.type}]" for field in fields}
         if any(map(keyword.iskeyword, types)):
+            assert base is None, f"{name} has a keyword as a field, so it cannot have a base class"
             items = ", ".join(f'"{key}": {kind}' for key, kind in types.items())
             return f'{name} = TypedDict("{name}", {{{items}}})'
-        # Only for final classes does the presence of a key tell type checkers which one they have.
         body = "\n".join(f"    {key}: {kind}" for key, kind in types.items())
-        return f"@final\nclass {name}(TypedDict):\n{body or '    pass'}"
+        return f"class {name}({base or 'TypedDict'}):\n{body or '    pass'}"
+
+    def variant(self, definition: str) -> str:
+        """Only for final classes does the presence of a key tell type checkers which variant of a union they have."""
+        return f"@final\n{definition}" if definition.startswith("class ") else definition
 
 
 class TypeScript:
+    unread = UNREAD | {"Agent": "id scope topics_total workers workers_total"}
     header = f"/** {NOTICE} */"
     string, integer, number, boolean, null = "string", "number", "number", "boolean", "null"
     object = "Record<string, unknown>"
@@ -57,15 +75,21 @@ class TypeScript:
     def literals(self, values: list[str]) -> str:
         return " | ".join(map(json.dumps, values))
 
-    def record(self, name: str, fields: list[Field]) -> str:
+    def record(self, name: str, fields: list[Field], base: str | None) -> str:
         body = "".join(f"  {field.name}{'' if field.is_required else '?'}: {field.type};\n" for field in fields)
-        return f"export interface {name} {{\n{body}}}" if body else self.alias.format(name, "Record<never, never>")
+        head = f"{name} extends {base}" if base else name
+        return f"export interface {head} {{\n{body}}}" if body else self.alias.format(name, "Record<never, never>")
+
+    def variant(self, definition: str) -> str:
+        return definition
 
 
 class Translator:
     def __init__(self, components: dict[str, Schema], language: Python | TypeScript) -> None:
         self.definitions: dict[str, str] = {}
         """Each definition comes after the ones to which it refers."""
+        self.variants: set[str] = set()
+        """The types that are part of a union."""
         self._components = components
         self._language = language
 
@@ -79,21 +103,20 @@ class Translator:
             raise SystemExit(f"two different types would be named {name}: make one of them a component")
         return name
 
-    def _type_of(self, schema: Schema, name: str) -> str:
-        """An object is defined under `name`."""
+    def _type_of(self, schema: Schema, name: str, base: str | None = None) -> str:
+        """An object is defined under `name`, and extends `base`."""
         language = self._language
         match schema:
             case {"allOf": [{"$ref": path}, {"type": "object"}], **own}:
-                base = self._components[path.rpartition("/")[2]]
-                own["properties"] = base["properties"] | own["properties"]
-                own["required"] = base.get("required", []) + own.get("required", [])
-                return self._type_of(own, name)
+                return self._type_of(own, name, base=self.component(path.rpartition("/")[2]))
             case {"$ref": path} if "properties" not in schema:
                 return self.component(path.rpartition("/")[2])
             case {"oneOf": variants} | {"anyOf": variants} if "properties" not in schema:
                 # A variant without fields is empty. As an arbitrary object, it would hide the other variants.
                 variants = [{"properties": {}} | it if it.get("type") == "object" else it for it in variants]
-                return " | ".join(self._type_of(variant, name + _label_of(variant)) for variant in variants)
+                names = [self._type_of(variant, name + _label_of(variant)) for variant in variants]
+                self.variants.update(names)
+                return " | ".join(names)
             case {"$ref": _} | {"oneOf": _} | {"anyOf": _} | {"allOf": _}:
                 pass
             case {"type": [*kinds]}:
@@ -110,8 +133,9 @@ class Translator:
                 fields = [
                     Field(key, self._type_of(value, name + _capitalised(key)), key in schema.get("required", ()))
                     for key, value in properties.items()
+                    if key not in language.unread.get(name, "").split()
                 ]
-                return self._define(name, language.record(name, fields))
+                return self._define(name, language.record(name, fields, base))
             case {"type": "string" | "integer" | "number" | "boolean" | "null" | "object" as kind}:
                 return str(getattr(language, kind))
         raise SystemExit(f"cannot translate the schema of {name}: {json.dumps(schema)}")
@@ -131,7 +155,9 @@ def main() -> None:
     translator = Translator(json.load(sys.stdin)["components"]["schemas"], language)
     for name in ANSWERS.split():
         translator.component(name)
-    print(language.header, *translator.definitions.values(), sep="\n\n")
+    print(language.header)
+    for name, definition in translator.definitions.items():
+        print(f"\n{language.variant(definition) if name in translator.variants else definition}")
 
 
 if __name__ == "__main__":

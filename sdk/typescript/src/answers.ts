@@ -7,21 +7,11 @@ export interface AgentTopic {
   topic: string;
 }
 
-export interface AgentWorker {
-  pattern: string;
-  slots: number;
-}
-
 export interface Agent {
   agent: string | null;
-  id: string;
   identity: string | null;
   node: string;
-  scope: string;
   topics: Array<AgentTopic>;
-  topics_total: number;
-  workers: Array<AgentWorker>;
-  workers_total: number;
 }
 
 export interface Claimant {
@@ -29,12 +19,6 @@ export interface Claimant {
   fence?: number;
   node: string;
   reason?: string;
-  topic?: string;
-}
-
-export interface ClaimWait {
-  code: "starting" | "holder_down" | "no_majority" | "too_few_nodes" | "new_nodes" | "silent_node" | "unreachable_rival" | "other";
-  until_ms?: number;
 }
 
 export interface ClaimInfo {
@@ -42,7 +26,6 @@ export interface ClaimInfo {
   standby_count: number;
   standbys: Array<Claimant>;
   topic: string;
-  wait?: ClaimWait;
 }
 
 export interface HistoryChange {
@@ -55,12 +38,6 @@ export interface MessageEventHeader {
   value: string;
 }
 
-export interface MessageEventPart {
-  last: boolean;
-  offset: number;
-  total: number;
-}
-
 export interface Sender {
   agent?: string;
   identity: string;
@@ -69,14 +46,10 @@ export interface Sender {
 }
 
 export interface MessageEvent {
-  age_s?: number;
   cursor?: string;
   encoding: "utf-8" | "base64";
   headers?: Array<MessageEventHeader>;
-  headers_omitted?: number;
-  part?: MessageEventPart;
   payload: string;
-  reply_to?: string;
   sender: Sender;
   time?: string;
   topic: string;
@@ -172,7 +145,6 @@ export interface JobReceipt {
   copies_on_disk: number;
   duplicate: boolean;
   id: string;
-  job?: Job;
   memory_only: boolean;
   runs?: JobRuns;
 }
@@ -203,14 +175,11 @@ export interface OutcomesMember {
   outcome: "taken" | "acknowledged" | "refused" | "left" | "died" | "node-lost" | "timed-out";
 }
 
-export type WaitFor = "taken" | "acknowledged";
-
 export interface Outcomes {
   complete: boolean;
   copies?: number;
   copies_on_disk?: number;
   members: Array<OutcomesMember>;
-  wait_for: WaitFor;
 }
 
 export interface Receipt {
@@ -224,7 +193,6 @@ export interface StopEvent {
   attempt: number;
   id: string;
   reason: "cancelled" | "deadline" | "superseded" | "ended";
-  token: string;
 }
 
 export interface Membership {
@@ -233,7 +201,6 @@ export interface Membership {
   metadata: Record<string, unknown>;
   node: string;
   queue: string | null;
-  scope: string;
   topic: string;
 }
 
@@ -258,27 +225,16 @@ export interface NodeUpEvent {
 export interface NodeDownEvent {
   event: "node-down";
   incarnation: number;
-  left: boolean;
   node: string;
 }
 
-export interface MemberEvent {
-  agent: string | null;
-  member: string;
-  metadata: Record<string, unknown>;
-  node: string;
-  queue: string | null;
-  scope: string;
-  topic: string;
+export interface MemberEvent extends Membership {
   event: "joined" | "updated";
 }
 
 export interface LeftEvent {
   event: "left";
   member: string;
-  node: string;
-  scope: string;
-  topic: string;
 }
 
 export interface GapEvent {

@@ -3,7 +3,6 @@
 from typing import Any, Literal, NotRequired, TypedDict, final
 
 
-@final
 class AgentTopic(TypedDict):
     member: str
     metadata: dict[str, Any]
@@ -11,78 +10,46 @@ class AgentTopic(TypedDict):
     topic: str
 
 
-@final
 class AgentWorker(TypedDict):
     pattern: str
     slots: int
 
 
-@final
 class Agent(TypedDict):
     agent: str | None
     id: str
     identity: str | None
     node: str
-    scope: str
     topics: list[AgentTopic]
     topics_total: int
     workers: list[AgentWorker]
     workers_total: int
 
 
-@final
 class Claimant(TypedDict):
     agent: NotRequired[str]
     fence: NotRequired[int]
     node: str
     reason: NotRequired[str]
-    topic: NotRequired[str]
 
 
-@final
-class ClaimWait(TypedDict):
-    code: Literal[
-        "starting",
-        "holder_down",
-        "no_majority",
-        "too_few_nodes",
-        "new_nodes",
-        "silent_node",
-        "unreachable_rival",
-        "other",
-    ]
-    until_ms: NotRequired[int]
-
-
-@final
 class ClaimInfo(TypedDict):
     holder: NotRequired[Claimant]
     standby_count: int
     standbys: list[Claimant]
     topic: str
-    wait: NotRequired[ClaimWait]
 
 
-@final
 class HistoryChange(TypedDict):
     had_rule: bool
     unconfirmed: list[str]
 
 
-@final
 class MessageEventHeader(TypedDict):
     name: str
     value: str
 
 
-@final
-class MessageEventPart(TypedDict):
-    last: bool
-    offset: int
-    total: int
-
-
-@final
 class Sender(TypedDict):
     agent: NotRequired[str]
     identity: str
@@ -90,22 +57,16 @@ class Sender(TypedDict):
     role: NotRequired[str]
 
 
-@final
 class MessageEvent(TypedDict):
-    age_s: NotRequired[float]
     cursor: NotRequired[str]
     encoding: Literal["utf-8", "base64"]
     headers: NotRequired[list[MessageEventHeader]]
-    headers_omitted: NotRequired[int]
-    part: NotRequired[MessageEventPart]
     payload: str
-    reply_to: NotRequired[str]
     sender: Sender
     time: NotRequired[str]
     topic: str
 
 
-@final
 class HistoryPage(TypedDict):
     cursor: str
     gap: bool
@@ -114,26 +75,22 @@ class HistoryPage(TypedDict):
     more: bool
 
 
-@final
 class HistoryRule(TypedDict):
     last: int
     time_s: int
     topic: str
 
 
-@final
 class HistoryRules(TypedDict):
     rules: list[HistoryRule]
 
 
-@final
 class ChangedSchedule(TypedDict):
     id: str
     name: str
     topic: str
 
 
-@final
 class JobChanges(TypedDict):
     count: int
     schedule_count: NotRequired[int]
@@ -152,7 +109,6 @@ JobBytes = str | JobBytesBase64
 JobState = Literal["running", "failed", "waiting", "expired", "cancelled", "done"]
 
 
-@final
 class JobRuns(TypedDict):
     failed_in_a_row: int
     last_outcome: NotRequired[JobState]
@@ -161,7 +117,6 @@ class JobRuns(TypedDict):
     warnings: list[str]
 
 
-@final
 class JobSchedule(TypedDict):
     cron: NotRequired[str]
     every_ms: NotRequired[int]
@@ -200,18 +155,15 @@ class Job(TypedDict):
     worker_node: NotRequired[str]
 
 
-@final
 class JobReceipt(TypedDict):
     copies: int
     copies_on_disk: int
     duplicate: bool
     id: str
-    job: NotRequired[Job]
     memory_only: bool
     runs: NotRequired[JobRuns]
 
 
-@final
 class MarkedMember(TypedDict):
     agent: str | None
     member: str
@@ -236,7 +188,6 @@ class NextStreamEmpty(TypedDict):
 NextStream = JobStream | Job | NextStreamEmpty
 
 
-@final
 class OutcomesMember(TypedDict):
     agent: str | None
     member: str
@@ -244,19 +195,13 @@ class OutcomesMember(TypedDict):
     outcome: Literal["taken", "acknowledged", "refused", "left", "died", "node-lost", "timed-out"]
 
 
-WaitFor = Literal["taken", "acknowledged"]
-
-
-@final
 class Outcomes(TypedDict):
     complete: bool
     copies: NotRequired[int]
     copies_on_disk: NotRequired[int]
     members: list[OutcomesMember]
-    wait_for: WaitFor
 
 
-@final
 class Receipt(TypedDict):
     dropped: int
     held: int
@@ -264,26 +209,21 @@ class Receipt(TypedDict):
     nodes: int
 
 
-@final
 class StopEvent(TypedDict):
     attempt: int
     id: str
     reason: Literal["cancelled", "deadline", "superseded", "ended"]
-    token: str
 
 
-@final
 class Membership(TypedDict):
     agent: str | None
     member: str
     metadata: dict[str, Any]
     node: str
     queue: str | None
-    scope: str
     topic: str
 
 
-@final
 class SnapshotEventNode(TypedDict):
     incarnation: int
     node: str
@@ -308,19 +248,11 @@ class NodeUpEvent(TypedDict):
 class NodeDownEvent(TypedDict):
     event: Literal["node-down"]
     incarnation: int
-    left: bool
     node: str
 
 
 @final
-class MemberEvent(TypedDict):
-    agent: str | None
-    member: str
-    metadata: dict[str, Any]
-    node: str
-    queue: str | None
-    scope: str
-    topic: str
+class MemberEvent(Membership):
     event: Literal["joined", "updated"]
 
 
@@ -328,9 +260,6 @@ class MemberEvent(TypedDict):
 class LeftEvent(TypedDict):
     event: Literal["left"]
     member: str
-    node: str
-    scope: str
-    topic: str
 
 
 GapEvent = TypedDict("GapEvent", {"event": Literal["gap"], "frames": int | None, "from": str, "to": str})

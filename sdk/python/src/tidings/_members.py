@@ -38,7 +38,7 @@ class Member(Recipient):
     metadata: Mapping[str, Any] = field(hash=False)
 
     @classmethod
-    def _of(cls, fields: _answers.MarkedMember | _answers.Membership | _answers.MemberEvent, asked: str) -> Self:
+    def _of(cls, fields: _answers.MarkedMember | _answers.Membership, asked: str) -> Self:
         topic = fields.get("topic", asked)
         return cls(
             id=fields["member"],
@@ -75,8 +75,7 @@ class AgentInfo:
     @classmethod
     def _of(cls, fields: _answers.Agent) -> Self:
         members: list[_answers.Membership] = [
-            {**topic, "scope": fields["scope"], "node": fields["node"], "agent": fields["agent"]}
-            for topic in fields["topics"]
+            {**topic, "node": fields["node"], "agent": fields["agent"]} for topic in fields["topics"]
         ]
         return cls(
             id=str(fields["id"]),
