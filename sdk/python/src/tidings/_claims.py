@@ -350,11 +350,7 @@ class Claim:
         if self.fence and self._session is self._connection.link.session:
             self._registry.resumer.confirm(self)
         # Under backpressure, the node reads the UNSUB late. Until then it may send all claims' extensions here.
-        self._session.round_trip().add_done_callback(self._forget)
-
-    def _forget(self, pong: asyncio.Future[None]) -> None:
-        if not pong.exception():
-            self._session.forget(self._sid)
+        self._session.after_round_trip(lambda: self._session.forget(self._sid))
 
     def _loss(self, end: _End) -> ClaimLostError:
         error = ClaimLostError(f"the claim on {self.topic} is lost: {end.text}", end.code)

@@ -107,15 +107,7 @@ class Leases:
     def renew(self) -> asyncio.Future[None]:
         sent_at = time.monotonic()
         tick = self.ticks
-
-        def on_pong(pong: asyncio.Future[None]) -> None:
-            if pong.cancelled() or pong.exception():
-                return
-            self._renew_all(sent_at, tick)
-
-        pong = self._connection.link.session.round_trip()
-        pong.add_done_callback(on_pong)
-        return pong
+        return self._connection.link.session.after_round_trip(lambda: self._renew_all(sent_at, tick))
 
     def renew_now(self) -> None:
         """Renews without the event loop if the connection allows that. Raises `TimeoutError` if the node is silent."""

@@ -83,14 +83,10 @@ class Resumer(Observer):
             self._drop_confirmed()
 
     def _ping(self) -> None:
-        def on_pong(pong: asyncio.Future[None]) -> None:
-            if not pong.exception():
-                self._drop_confirmed()
-
         self._confirmation = None
         self._drop_confirmed()
         if self._unconfirmed:
-            self._link.session.round_trip().add_done_callback(on_pong)
+            self._link.session.after_round_trip(self._drop_confirmed)
 
     def _drop_confirmed(self) -> None:
         pongs = self._link.session.pongs_received

@@ -172,11 +172,11 @@ class NatsClient(Client):
     def _ping(self, future: asyncio.Future[Any] | None) -> None:
         """As in nats-py, the caller runs into its timeout if the connection is lost."""
 
-        def resolve(pong: asyncio.Future[None]) -> None:
-            if not pong.exception() and future and not future.done():
+        def resolve() -> None:
+            if future and not future.done():
                 future.set_result(True)
 
-        self._link.session.round_trip().add_done_callback(resolve)
+        self._link.session.after_round_trip(resolve)
 
 
 def _check(names: str) -> None:

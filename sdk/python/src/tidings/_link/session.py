@@ -130,6 +130,17 @@ class Session(asyncio.Protocol):
             self.ping(pong, operation)
         return pong
 
+    def after_round_trip(self, callback: Callable[[], None]) -> asyncio.Future[None]:
+        """Makes a round trip, and calls back only if it succeeds."""
+
+        def on_done(pong: asyncio.Future[None]) -> None:
+            if not pong.cancelled() and not pong.exception():
+                callback()
+
+        pong = self.round_trip()
+        pong.add_done_callback(on_done)
+        return pong
+
     def round_trip_now(self, silence_max: float) -> bool:
         """Makes a round trip while the event loop stands still, and handles the input up to its pong.
 
