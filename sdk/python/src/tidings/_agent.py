@@ -39,7 +39,7 @@ from ._streams import StreamReader
 from ._subscriptions import Subscription, Subscriptions
 from ._ties import Ties
 from ._times import default_zone, due_time
-from ._tokens import Revocation, TokenRenewal, revoke
+from ._tokens import Revocation, TokenRenewal
 from ._tracing import with_trace
 from ._watches import Watch, WatchEvent
 from ._wire import checked_name, duration, encode
@@ -285,10 +285,11 @@ class Agent:
         With fewer than `min_members`, nobody gets it, and the call raises `TooFewMembersError`. The default is 1, or 0
         on a topic with a history.
         """
+        if wait_for not in ("taken", "acknowledged"):
+            raise InvalidError(f"wait_for must be 'taken' or 'acknowledged', not {wait_for!r}")
         timeout = self._connection.timeout if timeout is None else timeout
-        return await _assured.publish_assured(
-            self._connection, checked_name(topic), encode(payload), headers, timeout, wait_for, min_members
-        )
+        block = _assured.block_for(headers, timeout, wait_for, min_members)
+        return await _assured.publish(self._connection, checked_name(topic), encode(payload), block, timeout)
 
     async def ask(
         self,
@@ -325,9 +326,8 @@ class Agent:
     ) -> Answers:
         """Asks every other member of a topic. Returns when all have answered or left, or after the timeout."""
         timeout = self._connection.timeout if timeout is None else timeout
-        return await _assured.ask_all(
-            self._connection, checked_name(topic), encode(payload), headers, timeout, min_members
-        )
+        block = _assured.block_for(headers, timeout, "answered", min_members)
+        return await _assured.ask_all(self._connection, checked_name(topic), encode(payload), block, timeout)
 
     def stream(
         self,
@@ -533,7 +533,8 @@ class Agent:
 
     async def revoke(self, revocation: str, *, timeout: float | None = None) -> Revocation:
         """Takes a signed revocation. Ends its user's connections on all nodes, and keeps the present tokens out."""
-        return await revoke(self._connection, revocation, self._connection.deadline(timeout))
+        answer = await self._connection.query("$TIDINGS.revoke", encode(revocation), self._connection.deadline(timeout))
+        return Revocation(answer["identity"], answer["unconfirmed"])
 
     async def flush(self, *, timeout: float | None = None) -> None:
         """Waits until the node has read all messages so far. Raises the first refusal or loss of an unconfirmed one."""

@@ -71,7 +71,7 @@ class Answers:
     failed: list[Failure] = field(default_factory=list)
 
 
-def _headers(headers: Mapping[str, str] | None, timeout: float, wait_for: str, min_members: int | None) -> bytes:
+def block_for(headers: Mapping[str, str] | None, timeout: float, wait_for: str, min_members: int | None) -> bytes:
     options = {
         "Tidings-Assured": duration(timeout),
         "Tidings-Wait-For": wait_for,
@@ -89,32 +89,13 @@ def _list_of_outcomes(data: bytes) -> Any:
     return None
 
 
-async def publish_assured(
-    connection: Connection,
-    topic: str,
-    data: bytes,
-    headers: Mapping[str, str] | None,
-    timeout: float,
-    wait_for: str,
-    min_members: int | None,
-) -> Outcomes:
-    if wait_for not in ("taken", "acknowledged"):
-        raise errors.InvalidError(f"wait_for must be 'taken' or 'acknowledged', not {wait_for!r}")
-    block = _headers(headers, timeout, wait_for, min_members)
+async def publish(connection: Connection, topic: str, data: bytes, block: bytes, timeout: float) -> Outcomes:
     await connection.ready(connection.deadline(timeout))
     answer = await connection.call(topic, data, block, connection.deadline(timeout + OUTCOMES_SECONDS))
     return Outcomes._of(answer, topic)
 
 
-async def ask_all(
-    connection: Connection,
-    topic: str,
-    data: bytes,
-    headers: Mapping[str, str] | None,
-    timeout: float,
-    min_members: int | None,
-) -> Answers:
-    block = _headers(headers, timeout, "answered", min_members)
+async def ask_all(connection: Connection, topic: str, data: bytes, block: bytes, timeout: float) -> Answers:
     finished: asyncio.Future[None] = connection.loop.create_future()
     answers: dict[str, Answer] = {}
     asked: dict[str, Outcome] | None = None

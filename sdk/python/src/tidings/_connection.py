@@ -11,7 +11,7 @@ import json
 import os
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from . import errors
@@ -61,15 +61,16 @@ class Listener:
     """A subscription that outlives connections."""
 
     subject: str
-    queue: str
     receiver: Receiver
-    on_ended: Callable[[TidingsError], None]
+    on_ended: Callable[[TidingsError], None] = lambda _: None
+    """Is called if the node refuses the subscription after it has begun."""
+    queue: str = ""
     metadata: bytes = b""
     """The metadata with which it begins on each connection."""
     prefix: Callable[[], str] | None = None
     """Is called whenever it subscribes, and returns what precedes the subject."""
     is_restored: bool = False
-    sid: str = field(default_factory=lambda: next(_sids))
+    sid: str = ""
 
 
 class Observer:
@@ -256,25 +257,16 @@ class Connection:
         if error:
             raise error
 
-    async def listen(
-        self,
-        subject: str,
-        queue: str,
-        receiver: Receiver,
-        on_ended: Callable[[TidingsError], None],
-        metadata: bytes = b"",
-        deadline: float | None = None,
-        prefix: Callable[[], str] | None = None,
-    ) -> Listener:
-        """Subscribes and raises a refusal. If the node refuses the subscription later, calls `on_ended`."""
+    async def listen(self, listener: Listener, deadline: float | None = None) -> Listener:
+        """Subscribes and raises a refusal."""
 
         async def attempt(deadline: float) -> Listener:
             await self.ready(deadline)
-            listener = Listener(subject, queue, receiver, on_ended, metadata, prefix)
+            listener.sid = next(_sids)
             self._subscribe(listener)
             self._listeners[listener] = None
             try:
-                await self.round_trip(deadline, ("subscribe", subject))
+                await self.round_trip(deadline, ("subscribe", listener.subject))
             except BaseException:
                 self.forget(listener)
                 raise
@@ -458,7 +450,7 @@ class Connection:
         async with self.turn(self._inbox_lock, deadline):
             if self._inbox_refusal:
                 try:
-                    await self.listen(f"{self._inbox}.*", "", self.on_answer, on_ended, deadline=deadline)
+                    await self.listen(Listener(f"{self._inbox}.*", self.on_answer, on_ended), deadline)
                     self._inbox_refusal = None
                 except (DeniedError, errors.LimitReachedError) as error:
                     on_ended(error)

@@ -51,7 +51,7 @@ async def read(connection: Connection, topic: str, since: str | None, last: int 
     messages: list[Message] = []
     has_gap = False
     while True:
-        page: _answers.HistoryPage = await _query(connection, "read", fields, deadline)
+        page: _answers.HistoryPage = await _request(connection, "read", fields, deadline)
         messages += (_message_of(connection, message) for message in page["messages"])
         has_gap |= page["gap"]
         if not page["more"]:
@@ -63,31 +63,29 @@ async def is_complete(connection: Connection, topic: str, cursor: str) -> bool:
     """Whether the node vouches that its history has all messages of a subscription after this cursor."""
     fields = {"topic": topic, "since": cursor, "limit": 1}
     try:
-        page: _answers.HistoryPage = await _query(connection, "read", fields, connection.deadline())
+        page: _answers.HistoryPage = await _request(connection, "read", fields, connection.deadline())
     except TidingsError:
         return False
     return page["has_all"] and not page["gap"]
 
 
 async def rules(connection: Connection, deadline: float) -> list[HistoryRule]:
-    answer: _answers.HistoryRules = await _query(connection, "rules", {}, deadline)
+    answer: _answers.HistoryRules = await _request(connection, "rules", {}, deadline)
     return [HistoryRule(rule["topic"], rule["last"], rule["time_s"]) for rule in answer["rules"]]
 
 
 async def change(connection: Connection, verb: str, pattern: str, deadline: float, **fields: object) -> HistoryChange:
-    # Never retry `clear`, because a retry would also remove the messages that were published meanwhile.
-    send = _call if verb == "clear" else _query
-    answer: _answers.HistoryChange = await send(connection, verb, {"topic": checked_name(pattern), **fields}, deadline)
+    fields["topic"] = checked_name(pattern)
+    answer: _answers.HistoryChange = await _request(connection, verb, fields, deadline)
     return HistoryChange(answer["had_rule"], answer["unconfirmed"])
 
 
-async def _query(connection: Connection, verb: str, fields: dict[str, Any], deadline: float) -> Any:
-    return await connection.repeating(lambda deadline: _call(connection, verb, fields, deadline), deadline)
-
-
-async def _call(connection: Connection, verb: str, fields: dict[str, Any], deadline: float) -> Any:
-    given = {name: value for name, value in fields.items() if value is not None}
-    return await connection.call(f"$TIDINGS.history.{verb}", encode(given), b"", deadline)
+async def _request(connection: Connection, verb: str, fields: dict[str, Any], deadline: float) -> Any:
+    subject = f"$TIDINGS.history.{verb}"
+    payload = encode({name: value for name, value in fields.items() if value is not None})
+    if verb == "clear":  # A retry would also remove the messages that were published meanwhile.
+        return await connection.call(subject, payload, b"", deadline)
+    return await connection.query(subject, payload, deadline)
 
 
 def _message_of(connection: Connection, fields: _answers.MessageEvent) -> Message:

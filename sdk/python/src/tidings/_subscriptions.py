@@ -212,7 +212,7 @@ class Subscriptions(Observer):
 
     async def listen_for_gaps(self) -> None:
         with contextlib.suppress(DeniedError):
-            await self.connection.listen("$TIDINGS.gaps", "", self._on_node_gap, lambda _: None)
+            await self.connection.listen(Listener("$TIDINGS.gaps", self._on_node_gap))
 
     async def join(
         self,
@@ -230,9 +230,8 @@ class Subscriptions(Observer):
         initial = encoded or self.metadata_of(topic)
         subscription._bookmark = bookmark_for(topic, subscription.queue, since, last)
         subscription.cursor = since
-        subscription._listener = await self.connection.listen(
-            topic, queue, subscription._receive, subscription._end, initial, deadlines(), subscription._prefix
-        )
+        listener = Listener(topic, subscription._receive, subscription._end, queue, initial, subscription._prefix)
+        subscription._listener = await self.connection.listen(listener, deadlines())
         self._by_topic.setdefault(topic, []).append(subscription)
         try:
             shared = encoded or self.metadata_of(topic)

@@ -1,4 +1,4 @@
-"""Renews a signed token before it expires, so that the connection goes on, and revokes the tokens of users."""
+"""Renews a signed token before it expires, so that the connection goes on, and describes revocations."""
 
 import asyncio
 import math
@@ -24,11 +24,6 @@ class Revocation:
     """The identity of the user, such as `user:ann`."""
     unconfirmed: list[str]
     """The nodes that have not confirmed it. Those that were only unreachable get it later."""
-
-
-async def revoke(connection: Connection, revocation: str, deadline: float) -> Revocation:
-    answer = await connection.query("$TIDINGS.revoke", encode(revocation), deadline)
-    return Revocation(answer["identity"], answer["unconfirmed"])
 
 
 class TokenRenewal(Observer):

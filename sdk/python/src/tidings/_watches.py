@@ -129,7 +129,7 @@ class Watch(Observer):
         connection = self._connection
         connection.forget(self._listener)
         inbox = connection.new_inbox()
-        self._listener = await connection.listen(inbox, "", self._receive, self._on_closed, deadline=deadline)
+        self._listener = await connection.listen(Listener(inbox, self._receive, self._on_closed), deadline)
         await connection.ready(deadline)
         self._is_stale.clear()
         self._snapshot = _View()

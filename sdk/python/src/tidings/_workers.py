@@ -301,7 +301,7 @@ class Worker(Observer):
     async def _start(self, subject: str) -> None:
         try:
             await self._workers.listen_for_stops()
-            self._listener = await self._connection.listen(subject, "", self._receive, self._on_refused)
+            self._listener = await self._connection.listen(Listener(subject, self._receive, self._on_refused))
         except TidingsError as error:
             self._on_refused(error)
 
@@ -419,8 +419,8 @@ class Workers:
             if not self._hears_stops:
                 if self.connection.stop_timeout != STOP_SECONDS:
                     subject = f"$TIDINGS.job.stop_timeout.{duration(self.connection.stop_timeout)}"
-                    await self.connection.listen(subject, "", lambda *_: None, lambda _: None)
-                await self.connection.listen("$TIDINGS.job.stops", "", self._on_stop, lambda _: None)
+                    await self.connection.listen(Listener(subject, lambda *_: None))
+                await self.connection.listen(Listener("$TIDINGS.job.stops", self._on_stop))
                 self._hears_stops = True
 
     async def finish_jobs(self, timeout: float) -> None:
