@@ -9,7 +9,6 @@ import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, tzinfo
-from types import TracebackType
 from typing import Any, Literal, Self
 from uuid import UUID
 
@@ -587,9 +586,7 @@ class Agent:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if error is None:
             return await self.close()
         with contextlib.suppress(TidingsError):  # The log has the refusal, which must not hide the exception.

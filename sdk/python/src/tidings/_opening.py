@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterable, AsyncIterator, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
-from types import TracebackType
 from typing import Any, Generic, TypeVar
 
 Resource = TypeVar("Resource", bound=AbstractAsyncContextManager[Any, None])
@@ -32,10 +31,8 @@ class Opening(Coroutine[Any, Any, Resource], Generic[Resource]):
         await self._resource.__aenter__()
         return self._resource
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await self._resource.__aexit__(kind, error, traceback)
+    async def __aexit__(self, *error: Any) -> None:
+        await self._resource.__aexit__(*error)
 
 
 class OpeningIterator(Opening[Resource], Generic[Resource, Item]):

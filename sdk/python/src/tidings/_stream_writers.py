@@ -5,7 +5,6 @@ import contextlib
 import json
 import math
 from collections.abc import AsyncIterator
-from types import TracebackType
 from typing import Any, Self
 
 from . import _stream_names, errors
@@ -131,9 +130,7 @@ class StreamWriter:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if self._has_ended or isinstance(self._seen, StreamStoppedError):
             return
         if error is None:

@@ -56,7 +56,7 @@ def parse_addresses(servers: str | int | Sequence[str]) -> list[Address]:
 
 
 def is_loopback(host: str) -> bool:
-    ip = _ip_of(host)
+    ip = ip_of(host)
     return ip.is_loopback if ip else host == "localhost"
 
 
@@ -69,7 +69,7 @@ def _parse(text: str) -> Address | None:
     host = place["host"].lower() or LOOPBACK
     port = place["port"] or (None if scheme.startswith("ws") else DEFAULT_PORT)
     must_be_ip = host.startswith("[") or _NUMERIC_HOST.fullmatch(host)
-    if int(port or 0) > 65_535 or (must_be_ip and not _ip_of(host)):
+    if int(port or 0) > 65_535 or (must_be_ip and not ip_of(host)):
         return None
 
     credentials = {}
@@ -82,7 +82,7 @@ def _parse(text: str) -> Address | None:
     return Address(f"{scheme}://{location}{parts['path'] or ''}", local, credentials)
 
 
-def _ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         return ipaddress.IPv6Address(host[1:-1]) if host.startswith("[") else ipaddress.ip_address(host)
     except ValueError:

@@ -26,18 +26,7 @@ SERVICE_USER = "tidings"
 
 
 class OtherUserError(errors.Error):
-    def __init__(self, host: str, port: int, uid: int) -> None:
-        super().__init__(host, port, uid)
-        self._host = f"[{host}]" if ":" in host else host
-        self._port = port
-        self._uid = uid
-
-    def __str__(self) -> str:
-        address = f"{self._host}:{self._port}"
-        return (
-            f"the node at {address} belongs to the user {_name_of(self._uid)}: run `tidings start` or pass start=True "
-            f"for a node of your own, or set TIDINGS_SERVER={address.removeprefix(f'{LOOPBACK}:')} to use that node"
-        )
+    """The node belongs to a user whom the agent does not trust."""
 
 
 class DefaultNode:
@@ -112,7 +101,12 @@ class DefaultNode:
         if uid == os.geteuid():
             self._awaits_own_node |= is_default
         elif (is_default and self._awaits_own_node) or not (uid == 0 or _name_of(uid) == SERVICE_USER):
-            raise OtherUserError(host, port, uid)
+            address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+            setting = port if host == LOOPBACK else address
+            raise OtherUserError(
+                f"the node at {address} belongs to the user {_name_of(uid)}: run `tidings start` or pass start=True "
+                f"for a node of your own, or set TIDINGS_SERVER={setting} to use that node"
+            )
 
 
 def _name_of(uid: int) -> str:

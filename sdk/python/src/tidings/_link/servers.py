@@ -1,12 +1,13 @@
 """The nodes to which an agent can connect, and the order in which it tries them. There is no I/O here."""
 
 import contextlib
-import ipaddress
 import math
 import random
 from collections.abc import Iterable
 from dataclasses import dataclass
 from urllib.parse import ParseResult, urlparse
+
+from .addresses import ip_of
 
 UNLISTED_MAX = 16
 """How many nodes are remembered that the agent's node no longer lists. A partition may merely hide them."""
@@ -40,7 +41,8 @@ class Servers(list[Server]):
         for server in unlisted[:-UNLISTED_MAX]:
             self.remove(server)
         tls_name = source.tls_name or source.uri.hostname
-        self += [Server(uri, is_discovered=True, tls_name=tls_name if _is_ip(uri) else None) for uri in uris.values()]
+        for uri in uris.values():
+            self.append(Server(uri, is_discovered=True, tls_name=tls_name if ip_of(uri.hostname or "") else None))
         return bool(uris)
 
     def arrange(self, lost: Server, shuffles: bool) -> None:
@@ -60,11 +62,3 @@ def _parse(scheme: str, address: str) -> ParseResult | None:
         if uri.hostname and uri.port and uri.netloc == address and "@" not in address:
             return uri
     return None
-
-
-def _is_ip(uri: ParseResult) -> bool:
-    try:
-        ipaddress.ip_address(uri.hostname or "")
-    except ValueError:
-        return False
-    return True
