@@ -1,6 +1,6 @@
 /** The agent: one connection to a node, with everything that can be done on it. */
 
-import type { NatsConnection } from "@nats-io/transport-node";
+import type { Msg, NatsConnection } from "@nats-io/transport-node";
 import {
   askAll,
   type AskAllOptions,
@@ -24,7 +24,7 @@ import {
   type Recipient,
 } from "./directory.js";
 import { encode } from "./encoding.js";
-import { invalid } from "./errors.js";
+import { ignoreUnknown, invalid } from "./errors.js";
 import {
   changeHistory,
   type History,
@@ -47,40 +47,16 @@ import {
   type SubmitOptions,
   type SubmittedJob,
 } from "./jobs.js";
-import { getKept } from "./kept.js";
 import { Message } from "./message.js";
-import {
-  askAllOptions,
-  askOptions,
-  assuredOptions,
-  callOptions,
-  changeJobsOptions,
-  claimOptions,
-  connectOptions,
-  findStreamOptions,
-  followNamedOptions,
-  followOptions,
-  historyOptions,
-  type Input,
-  jobsOptions,
-  joinOptions,
-  keepHistoryOptions,
-  membersOptions,
-  publishOptions,
-  runOptions,
-  stopStreamOptions,
-  streamOptions,
-  submitOptions,
-  watchOptions,
-  workerOptions,
-} from "./options.js";
+import type { Input } from "./options.js";
+import * as read from "./options.js";
 import { parseReceipt, type Receipt } from "./receipts.js";
+import { headersOf } from "./requests.js";
 import { runUntilSignal, type RunOptions } from "./shutdown.js";
 import {
   findStream,
   type FindStreamOptions,
   type FoundStream,
-  ignoreUnknown,
   stopStream,
   type StopStreamOptions,
 } from "./stream-names.js";
@@ -109,7 +85,7 @@ export interface PublishOptions extends AskOptions {
 /** Connects to a node, and without `wait` fails at once if none answers. Afterwards the agent reconnects by itself. */
 export async function connect(options: Input<ConnectOptions> = {}): Promise<Agent> {
   if (typeof options !== "object") throw invalid('connect takes options, such as { servers: "n1", name: "planner" }');
-  const given = connectOptions(options);
+  const given = read.connectOptions(options);
   // The callbacks of a socket inherit the context in which it was opened.
   return new Agent(await untraced(() => persist(() => Connection.open(given), given)), given.name);
 }
@@ -158,32 +134,32 @@ export class Agent implements AsyncDisposable {
 
   /** Subscribes to a topic or pattern, and returns when every node knows the new member and its metadata. */
   async join(topic: string, options: Input<JoinOptions> = {}): Promise<Subscription> {
-    return Subscription.join(this.#connection, this.#barrier, topic, joinOptions(options));
+    return Subscription.join(this.#connection, this.#barrier, topic, read.joinOptions(options));
   }
 
   /** Lists the other agents' subscriptions that overlap a topic or pattern. */
   async members(topic: string, options: Input<MembersOptions> = {}): Promise<Member[]> {
-    return this.#directory.members(topic, membersOptions(options));
+    return this.#directory.members(topic, read.membersOptions(options));
   }
 
   /** Lists the agents of all nodes. */
   async agents(options: Input<CallOptions> = {}): Promise<Listing<AgentInfo>> {
-    return this.#directory.agents(callOptions(options));
+    return this.#directory.agents(read.callOptions(options));
   }
 
   /** Follows the members of a topic or pattern. Returns when the watch has the present ones. */
   async watch(topic: string, options: Input<WatchOptions> = {}): Promise<Watch> {
-    return Watch.start(this.#connection, topic, watchOptions(options));
+    return Watch.start(this.#connection, topic, read.watchOptions(options));
   }
 
   /** Waits until the agent is the only holder of a topic. Release the claim, for example with `await using`. */
   async claim(topic: string, options: Input<ClaimOptions> = {}): Promise<Claim> {
-    return this.#claims.take(topic, claimOptions(options));
+    return this.#claims.take(topic, read.claimOptions(options));
   }
 
   /** Lists the claimed topics with their holders and standbys. */
   async claims(pattern?: string, options: Input<CallOptions> = {}): Promise<ClaimInfo[]> {
-    return this.#directory.claims(pattern, callOptions(options));
+    return this.#directory.claims(pattern, read.callOptions(options));
   }
 
   /** Publishes without waiting for the node. The next `flush` or `close` raises a refusal. */
@@ -200,53 +176,61 @@ export class Agent implements AsyncDisposable {
     options: Input<PublishOptions & { confirm?: boolean }> = {},
   ): Promise<Receipt | undefined> | void {
     if (options?.confirm !== false) return this.#publishConfirmed(topic, payload, options);
-    this.#connection.post(checked(topic), encode(payload), headersFor(publishOptions(options)));
+    this.#connection.post(checked(topic), encode(payload), headersFor(read.publishOptions(options)));
   }
 
   /** Returns the kept message of a topic, or `undefined` if it has none. */
   async get(topic: string, options: Input<CallOptions> = {}): Promise<Message | undefined> {
-    return getKept(this.#connection, topic, callOptions(options));
+    const given = read.callOptions(options);
+    const { requests } = this.#connection;
+    const subject = `$TIDINGS.get.${checked(topic)}`;
+    // The message arrives as an answer, whose subject is the agent's inbox.
+    const take = (answer: Msg) =>
+      new Message({ subject: topic, data: answer.data, headers: headersOf(answer) } as Msg, this.#connection);
+    return requests.repeat(subject, given, (signal) =>
+      requests.exchange(subject, "", { ...given, signal }, take).catch(ignoreUnknown),
+    );
   }
 
   /** Removes the kept message of a topic. */
   async clearKept(topic: string, options: Input<CallOptions> = {}): Promise<void> {
-    await this.publish(topic, "", { ...callOptions(options), headers: { "Tidings-Keep": "clear" } });
+    await this.publish(topic, "", { ...read.callOptions(options), headers: { "Tidings-Keep": "clear" } });
   }
 
   /** Reads the history of a topic or pattern without subscribing. A gap is also reported to `onGap`. */
   async history(topic: string, options: Input<HistoryOptions> = {}): Promise<History> {
-    return readHistory(this.#connection, topic, historyOptions(options));
+    return readHistory(this.#connection, topic, read.historyOptions(options));
   }
 
   /** Gives the topics of a pattern a history, or changes how much they keep. */
   async keepHistory(pattern: string, options: Input<KeepHistoryOptions> = {}): Promise<HistoryChange> {
-    const { last, time, ...call } = keepHistoryOptions(options);
+    const { last, time, ...call } = read.keepHistoryOptions(options);
     return changeHistory(this.#connection, "keep", pattern, call, { last, time: duration(time) });
   }
 
   /** Removes the messages that these topics have had so far. The rules stay. */
   async clearHistory(pattern: string, options: Input<CallOptions> = {}): Promise<HistoryChange> {
-    return changeHistory(this.#connection, "clear", pattern, callOptions(options));
+    return changeHistory(this.#connection, "clear", pattern, read.callOptions(options));
   }
 
   /** Removes the rule with exactly this pattern, and the messages that no other rule covers. */
   async dropHistory(pattern: string, options: Input<CallOptions> = {}): Promise<HistoryChange> {
-    return changeHistory(this.#connection, "drop", pattern, callOptions(options));
+    return changeHistory(this.#connection, "drop", pattern, read.callOptions(options));
   }
 
   /** Lists the patterns whose topics have a history. */
   async historyRules(options: Input<CallOptions> = {}): Promise<HistoryRule[]> {
-    return listRules(this.#connection, callOptions(options));
+    return listRules(this.#connection, read.callOptions(options));
   }
 
   /** Publishes, and returns the outcome for each member. */
   async publishAssured(topic: string, payload?: unknown, options: Input<AssuredOptions> = {}): Promise<Outcomes> {
-    return publishAssured(this.#connection, topic, payload, assuredOptions(options));
+    return publishAssured(this.#connection, topic, payload, read.assuredOptions(options));
   }
 
   /** Asks the members of a topic, or one member, and returns the first answer or raises its `ResponderError`. */
   async ask(target: string | Recipient, payload?: unknown, options: Input<AskOptions> = {}): Promise<Message> {
-    const given = askOptions(options);
+    const given = read.askOptions(options);
     const isMember = typeof target === "object" && target !== null;
     if (isMember && !target.address)
       throw invalid("this member subscribes to a pattern, so name a topic: ask(topic, payload, { to: member })");
@@ -263,12 +247,12 @@ export class Agent implements AsyncDisposable {
 
   /** Asks all members of a topic, and returns as soon as each has answered or left, or when the time has passed. */
   async askAll(topic: string, payload?: unknown, options: Input<AskAllOptions> = {}): Promise<Answers> {
-    return askAll(this.#connection, topic, payload, askAllOptions(options));
+    return askAll(this.#connection, topic, payload, read.askAllOptions(options));
   }
 
   /** Opens a stream for writing. */
   async stream(options: Input<StreamOptions> = {}): Promise<StreamWriter> {
-    return StreamWriter.open(this.#connection.requests, this.#detours, streamOptions(options));
+    return StreamWriter.open(this.#connection.requests, this.#detours, read.streamOptions(options));
   }
 
   /**
@@ -276,17 +260,17 @@ export class Agent implements AsyncDisposable {
    * chunks raise `MissingChunksError`, unless this call or the agent has an `onGap`.
    */
   follow(id: string, options: Input<FollowOptions> = {}): AsyncGenerator<Chunk, void, undefined> {
-    return follow(this.#connection, id, followOptions(options));
+    return follow(this.#connection, id, read.followOptions(options));
   }
 
   /** Returns the newest stream with this name, or `undefined` if there is none. */
   async findStream(name: string, options: Input<FindStreamOptions> = {}): Promise<FoundStream | undefined> {
-    return findStream(this.#connection.requests, name, findStreamOptions(options)).catch(ignoreUnknown);
+    return findStream(this.#connection.requests, name, read.findStreamOptions(options)).catch(ignoreUnknown);
   }
 
   /** Follows the newest stream with this name. Raises `UnknownTargetError` if there is none. */
   followNamed(name: string, options: Input<FollowNamedOptions> = {}): AsyncGenerator<Chunk, void, undefined> {
-    return followNamed(this.#connection, name, followNamedOptions(options));
+    return followNamed(this.#connection, name, read.followNamedOptions(options));
   }
 
   /**
@@ -294,12 +278,12 @@ export class Agent implements AsyncDisposable {
    * still open. After an outage that may be false, because an earlier request of the same call has stopped it.
    */
   async stopStream(name: string, options: Input<StopStreamOptions> = {}): Promise<boolean> {
-    return stopStream(this.#connection.requests, name, stopStreamOptions(options));
+    return stopStream(this.#connection.requests, name, read.stopStreamOptions(options));
   }
 
   /** Submits a job, and returns when it is stored. An interrupted submission is repeated, and stored only once. */
   async submit(topic: string, payload?: unknown, options: Input<SubmitOptions> = {}): Promise<SubmittedJob> {
-    const given = submitOptions(options);
+    const given = read.submitOptions(options);
     const job = await submit(this.#connection, topic, payload, given);
     if (given.tiedTo !== undefined) this.#ties.add(given.tiedTo, job.id);
     return job;
@@ -311,22 +295,22 @@ export class Agent implements AsyncDisposable {
 
   /** Lists the jobs of all nodes. */
   async jobs(pattern?: string, options: Input<JobsOptions> = {}): Promise<Listing<JobInfo>> {
-    return listJobs(this.#directory, pattern, jobsOptions(options));
+    return listJobs(this.#directory, pattern, read.jobsOptions(options));
   }
 
   /** Cancels the jobs of a pattern, by default the waiting and running ones. */
   async cancelJobs(pattern: string, options: Input<ChangeJobsOptions> = {}): Promise<JobChanges> {
-    return changeJobs(this.#connection.requests, "cancel", pattern, changeJobsOptions(options));
+    return changeJobs(this.#connection.requests, "cancel", pattern, read.changeJobsOptions(options));
   }
 
   /** Retries the jobs of a pattern, by default the failed and expired ones. */
   async retryJobs(pattern: string, options: Input<ChangeJobsOptions> = {}): Promise<JobChanges> {
-    return changeJobs(this.#connection.requests, "retry", pattern, changeJobsOptions(options));
+    return changeJobs(this.#connection.requests, "retry", pattern, read.changeJobsOptions(options));
   }
 
   /** Deletes the jobs of a pattern, by default the ones that have ended. */
   async deleteJobs(pattern: string, options: Input<ChangeJobsOptions> = {}): Promise<JobChanges> {
-    return changeJobs(this.#connection.requests, "delete", pattern, changeJobsOptions(options));
+    return changeJobs(this.#connection.requests, "delete", pattern, read.changeJobsOptions(options));
   }
 
   /** Calls the handler for each job on the matching topics. Returns when the node has accepted the worker. */
@@ -334,30 +318,30 @@ export class Agent implements AsyncDisposable {
   worker(pattern: string, options: Input<WorkerOptions>, handler: JobHandler): Promise<Worker>;
   async worker(pattern: string, ...rest: [JobHandler] | [Input<WorkerOptions>, JobHandler]): Promise<Worker> {
     const [options, handler] = rest.length === 1 ? [{}, rest[0]] : rest;
-    return Worker.start(this.#connection, this.#runningJobs, pattern, workerOptions(options), handler);
+    return Worker.start(this.#connection, this.#runningJobs, pattern, read.workerOptions(options), handler);
   }
 
   /** Calls the function for tokens now, and returns when the rights of the new signed token apply. */
   async renewToken(options: Input<CallOptions> = {}): Promise<void> {
-    return this.#connection.renewToken(callOptions(options));
+    return this.#connection.renewToken(read.callOptions(options));
   }
 
   /** Takes a signed revocation. Ends its user's connections on all nodes, and keeps that user's present tokens out. */
   async revoke(revocation: string, options: Input<CallOptions> = {}): Promise<Revocation> {
     const { requests } = this.#connection;
-    return requests.repeat("the revocation", callOptions(options), (signal) =>
+    return requests.repeat("the revocation", read.callOptions(options), (signal) =>
       requests.call("$TIDINGS.revoke", revocation, { signal }),
     );
   }
 
   /** Returns when the node has taken all messages. Raises the first refusal or possible loss of an unconfirmed one. */
   async flush(options: Input<CallOptions> = {}): Promise<void> {
-    return this.#connection.flush(callOptions(options));
+    return this.#connection.flush(read.callOptions(options));
   }
 
   /** Gives running jobs back, flushes, and ends the connection with all its memberships, even after a timeout. */
   async close(options: Input<CallOptions> = {}): Promise<void> {
-    const given = callOptions(options);
+    const given = read.callOptions(options);
     this.#runningJobs.excuseCaller();
     return this.#connection.close(given);
   }
@@ -374,7 +358,7 @@ export class Agent implements AsyncDisposable {
    * Unless the program listens for that signal too, the process then has 3 s to end before it is made to exit.
    */
   async runForever(options: Input<RunOptions> = {}): Promise<void> {
-    return runUntilSignal(this, this.#runningJobs, this.#claims, runOptions(options));
+    return runUntilSignal(this, this.#runningJobs, this.#claims, read.runOptions(options));
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -382,7 +366,7 @@ export class Agent implements AsyncDisposable {
   }
 
   async #publishConfirmed(topic: string, payload: unknown, input: Input<PublishOptions>): Promise<Receipt | undefined> {
-    const options = publishOptions(input);
+    const options = read.publishOptions(input);
     const request = { timeout: options.timeout, signal: options.signal, headers: headersFor(options) };
     const { requests } = this.#connection;
     const data = encode(payload);

@@ -188,6 +188,10 @@ export function disconnected(message: string, options?: ErrorOptions): Disconnec
   return new DisconnectedError("disconnected", message, options);
 }
 
+export function ignoreUnknown(error: unknown): undefined {
+  if (!(error instanceof UnknownTargetError)) throw error;
+}
+
 /** Describes anything that was thrown. */
 export function describe(thrown: unknown): string {
   if (thrown instanceof Error || types.isNativeError(thrown)) return thrown.message || thrown.name;

@@ -1,6 +1,6 @@
 /** Finds and stops streams by their names. */
 
-import { invalid, UnknownTargetError } from "./errors.js";
+import { ignoreUnknown, invalid } from "./errors.js";
 import type { Requests } from "./requests.js";
 import type { CallOptions } from "./waiting.js";
 import { checked, duration } from "./wire.js";
@@ -70,8 +70,4 @@ export async function stopStream(requests: Requests, name: string, options: Stop
   if (stream === undefined) return false;
   const answer = requests.query<{ stopped: boolean }>(subject, JSON.stringify({ stream }), { timeout, signal });
   return (await answer.catch(ignoreUnknown))?.stopped ?? false;
-}
-
-export function ignoreUnknown(error: unknown): undefined {
-  if (!(error instanceof UnknownTargetError)) throw error;
 }
