@@ -13,7 +13,6 @@ mod resource;
 mod shortage;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,7 +28,8 @@ pub use self::shortage::Shortage;
 use crate::recent::RecentCases;
 
 /// The accounts of one node. An account exists only while it has a session or a charge, which bounds their number.
-#[derive(Default)]
+#[derive(derive_more::Debug, Default)]
+#[debug("Accounts {{ .. }}")]
 pub struct Accounts {
     pools: [Pool; Resource::ALL.len()],
     open: Mutex<Open>,
@@ -56,6 +56,8 @@ struct Pool {
 }
 
 /// The amounts that one [`Owner`] holds on one node.
+#[derive(derive_more::Debug)]
+#[debug("Account({:?})", self.owner())]
 pub struct Account {
     accounts: Arc<Accounts>,
     key: (Owner, u64),
@@ -337,18 +339,6 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.set(0);
-    }
-}
-
-impl fmt::Debug for Accounts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Accounts").finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Account {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Account").field(self.owner()).finish()
     }
 }
 

@@ -56,7 +56,8 @@ pub struct Address {
 }
 
 /// The credentials in an address.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
+#[debug("Credentials(…)")]
 pub struct Credentials {
     /// The user, or a token if there is no password.
     pub user: String,
@@ -205,12 +206,6 @@ impl Scheme {
             Self::Http | Self::Ws => Some(80),
             Self::Https => Some(443),
         }
-    }
-}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Credentials(…)")
     }
 }
 

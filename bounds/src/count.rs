@@ -1,9 +1,11 @@
-use std::fmt;
-
+use derive_more::{Debug, Display};
 use serde::{Deserialize, Serialize};
 
 /// A whole number from `MIN` to `MAX`, both included.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[debug("{_0}")]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Count<const MIN: usize, const MAX: usize>(usize);
 
@@ -65,18 +67,6 @@ impl<const MIN: usize, const MAX: usize> TryFrom<u64> for Count<MIN, MAX> {
 impl<const MIN: usize, const MAX: usize> From<Count<MIN, MAX>> for u64 {
     fn from(count: Count<MIN, MAX>) -> Self {
         count.0 as u64
-    }
-}
-
-impl<const MIN: usize, const MAX: usize> fmt::Display for Count<MIN, MAX> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl<const MIN: usize, const MAX: usize> fmt::Debug for Count<MIN, MAX> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -1,14 +1,18 @@
-use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
+use derive_more::{Debug, Display};
 use jiff::fmt::friendly::SpanParser;
 use jiff::{SpanRelativeTo, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A duration from `MIN` to `MAX` milliseconds, both included. Its text form is
 /// `250ms`, `1m 30s`, or any other that [`parse_duration`] reads.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display("{}", format_duration(*_0))]
+#[debug("{self}")]
 #[serde(try_from = "String", into = "String")]
 pub struct Time<const MIN: u64, const MAX: u64>(Duration);
 
@@ -183,18 +187,6 @@ impl<const MIN: u64, const MAX: u64> From<Time<MIN, MAX>> for String {
 impl<const MIN: u64, const MAX: u64> From<Time<MIN, MAX>> for Duration {
     fn from(time: Time<MIN, MAX>) -> Self {
         time.0
-    }
-}
-
-impl<const MIN: u64, const MAX: u64> fmt::Display for Time<MIN, MAX> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format_duration(self.0))
-    }
-}
-
-impl<const MIN: u64, const MAX: u64> fmt::Debug for Time<MIN, MAX> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format_duration(self.0))
     }
 }
 

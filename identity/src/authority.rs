@@ -30,11 +30,12 @@ pub struct Authority {
 }
 
 /// A node's certificate and private key, as PEM.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
 pub struct NodeCertificate {
     /// The certificate, issued by the cluster's authority.
     pub certificate_pem: String,
     /// The certificate's private key (PKCS #8). It never leaves the node.
+    #[debug(skip)]
     pub key_pem: String,
 }
 
@@ -427,14 +428,6 @@ impl Authority {
 
     pub(crate) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         self.issuer.key().sign(message)
-    }
-}
-
-impl std::fmt::Debug for NodeCertificate {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NodeCertificate")
-            .field("certificate_pem", &self.certificate_pem)
-            .finish_non_exhaustive()
     }
 }
 

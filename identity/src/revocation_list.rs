@@ -12,7 +12,6 @@
 //! - the authority's Ed25519 signature of everything before it, 64 bytes
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,13 +26,14 @@ use crate::{CLUSTER_NAME_BYTES_MAX, ClusterName, LABEL_BYTES_MAX, NameError, Nod
 /// authority. Cheap to clone.
 ///
 /// [newest]: Self::is_newer_than
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
 pub struct RevocationList {
     authority: AuthorityKey,
     cluster: ClusterName,
     sequence: u64,
     /// The times of the revocations, in seconds since the Unix epoch.
     revoked: Arc<BTreeMap<NodeId, u64>>,
+    #[debug(skip)]
     bytes: Arc<[u8]>,
 }
 
@@ -251,17 +251,6 @@ impl RevocationList {
             revoked: Arc::new(revoked),
             bytes: whole[..whole.len() - rest.len()].into(),
         })
-    }
-}
-
-impl fmt::Debug for RevocationList {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RevocationList")
-            .field("authority", &self.authority)
-            .field("cluster", &self.cluster)
-            .field("sequence", &self.sequence)
-            .field("revoked", &self.revoked)
-            .finish_non_exhaustive()
     }
 }
 

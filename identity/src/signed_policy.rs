@@ -9,7 +9,6 @@
 //! - the text in UTF-8, which this crate does not interpret
 //! - the authority's Ed25519 signature of everything before it, 64 bytes
 
-use std::fmt;
 use std::sync::Arc;
 
 use crate::authority_key::AuthorityKey;
@@ -20,12 +19,15 @@ use crate::revocation_list::{SIGNATURE_BYTES, put_text};
 ///
 /// The signature always matches the authority that the policy names. The caller decides whether to
 /// trust that authority.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
 pub struct SignedPolicy {
     pub(crate) authority: AuthorityKey,
     pub(crate) cluster: ClusterName,
     version: u64,
+    // Debug output leaves out the text, which has the hashes of passwords.
+    #[debug(skip)]
     text: Arc<str>,
+    #[debug(skip)]
     pub(crate) bytes: Arc<[u8]>,
 }
 
@@ -123,17 +125,6 @@ fn read_fields(bytes: &[u8]) -> Option<(ClusterName, u64, &str)> {
     let text = str::from_utf8(text).ok()?;
     let is_short = text.len() <= SignedPolicy::TEXT_BYTES_MAX;
     is_short.then_some((cluster, u64::from_be_bytes(*version), text))
-}
-
-/// Leaves out the text, which has the hashes of passwords.
-impl fmt::Debug for SignedPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SignedPolicy")
-            .field("authority", &self.authority)
-            .field("cluster", &self.cluster)
-            .field("version", &self.version)
-            .finish_non_exhaustive()
-    }
 }
 
 /// A prefix that no other text signed by an authority has, and the format number.

@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use tidings_identity::NodeRun;
 
 /// The recipient of a gossip message.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::From)]
 pub(crate) enum Contact {
     /// A known peer. It is addressed by name, because nodes behind different NATs may advertise the
     /// same address.
@@ -18,17 +18,5 @@ impl Contact {
             Self::Peer(run) => Some(run),
             Self::Address(_) => None,
         }
-    }
-}
-
-impl From<NodeRun> for Contact {
-    fn from(run: NodeRun) -> Self {
-        Self::Peer(run)
-    }
-}
-
-impl From<SocketAddr> for Contact {
-    fn from(addr: SocketAddr) -> Self {
-        Self::Address(addr)
     }
 }

@@ -1,4 +1,3 @@
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,15 +5,17 @@ use parking_lot::Mutex;
 use tidings_identity::{Revocations, Signer, Trust, VerifiedCertificate};
 
 /// The keys and authorities with which a node signs its records and checks those of others.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
 pub struct Credentials {
     /// Signs the node's records.
     pub signer: Signer,
     /// The trusted authorities.
     pub trust: Trust,
     /// The revoked certificates.
+    #[debug(skip)]
     pub revocations: Revocations,
     /// Returns the wall-clock time at which certificates must be valid.
+    #[debug(skip)]
     pub unix_time: UnixTime,
 }
 
@@ -45,14 +46,5 @@ impl Keyring {
 
     pub(crate) fn renew(&self, credentials: Credentials) {
         *self.0.lock() = Some(credentials);
-    }
-}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials")
-            .field("signer", &self.signer)
-            .field("trust", &self.trust)
-            .finish_non_exhaustive()
     }
 }

@@ -1,5 +1,6 @@
 use std::fmt;
 
+use derive_more::Display;
 use strum::VariantArray;
 
 /// A fault in a gossip message from a peer.
@@ -7,7 +8,8 @@ use strum::VariantArray;
 /// For [`Itself`](Self::Itself), [`Room`](Self::Room), [`Certificate`](Self::Certificate) and
 /// [`Pace`](Self::Pace), the node skips a part of the message and accepts the rest. Any other fault
 /// rejects the whole message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray, Display)]
+#[display("{}", self.name())]
 #[non_exhaustive]
 pub enum Fault {
     /// The message is malformed.
@@ -63,12 +65,6 @@ impl Fault {
             Self::Certificate => "certificate",
             Self::Pace => "pace",
         }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

@@ -1,7 +1,6 @@
 //! Remembers and logs the limits that have kept subscriptions or nodes out of a view.
 
-use std::fmt;
-
+use derive_more::Display;
 use strum::VariantArray;
 use tidings_bounds::RecentCases;
 use tidings_identity::NodeId;
@@ -22,7 +21,8 @@ pub enum Limit {
 }
 
 /// A limit that was reached within the last minutes. It displays as the consequence and the remedy.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{}: {}", self.problem(), self.remedy())]
 #[non_exhaustive]
 pub struct ReachedLimit {
     /// The limit.
@@ -87,12 +87,6 @@ impl ReachedLimit {
             Limit::Checkpoint => "repair missing links, or move clients to other nodes",
             Limit::GossipStates => "remove topic descriptions, or run no more than 5,000 nodes",
         }
-    }
-}
-
-impl fmt::Display for ReachedLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.problem(), self.remedy())
     }
 }
 

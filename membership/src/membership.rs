@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -44,7 +43,8 @@ use crate::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic, Topic
 ///
 /// Cheap to clone. Gossip stops when the last clone is dropped or the token from the start is
 /// cancelled. To peers this looks like a crash, unless [`depart`](Self::depart) came first.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("Membership({:?})", self.view().local.run)]
 pub struct Membership {
     shared: Arc<Shared>,
 }
@@ -458,13 +458,5 @@ impl Membership {
         if *error != JoinError::AlreadyMember {
             self.shared.gossip.limits.reach(Limit::Memberships, None);
         }
-    }
-}
-
-impl fmt::Debug for Membership {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Membership")
-            .field("run", &self.view().local.run)
-            .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,6 @@ pub(crate) mod gap;
 pub(crate) mod link_info;
 pub(crate) mod path;
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU16, AtomicU64, AtomicUsize,
@@ -38,6 +37,8 @@ use crate::{Carried, Config, Credit, LinkInfo, LinkNumber, LinkUp, Local, Path};
 /// The transport keeps the record of a peer, of about 2 KiB, so that the frame numbers continue when the
 /// peer comes back. It drops the record only after the peer [has departed](Self::has_departed), and once
 /// nobody else has this handle. The certificate authority bounds the number of names.
+#[derive(derive_more::Debug)]
+#[debug("Peer({name})")]
 pub struct Peer {
     name: NodeId,
     own_frame_bytes_max: usize,
@@ -517,12 +518,6 @@ impl Peer {
         reason.fetch_add(frames, Relaxed);
         self.dropped.fetch_add(frames, Relaxed);
         self.gaps.add(&self.name, Direction::Outbound, Some(frames));
-    }
-}
-
-impl fmt::Debug for Peer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Peer").field(&self.name).finish()
     }
 }
 

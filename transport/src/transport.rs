@@ -1,4 +1,3 @@
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,7 +42,8 @@ use crate::{
 /// Clones share the transport. Dropping the last clone, or cancelling the token that it was started
 /// with, ends all its tasks and links without a graceful shutdown. A receiver that owns a clone
 /// keeps the transport alive until the token is cancelled.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("Transport({:?} at {:?})", links.run, links.local.listen)]
 pub struct Transport {
     links: Arc<Links>,
     tcp_port: Arc<TcpPort>,
@@ -464,15 +464,6 @@ impl Transport {
         let end = (Instant::now() + CLOSE_RESERVE).min(start + deadline);
         let _ = timeout_at(end, endpoint.wait_idle()).await;
         links.tasks.end();
-    }
-}
-
-impl fmt::Debug for Transport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Transport")
-            .field("run", &self.links.run)
-            .field("local_addr", &self.links.local.listen)
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,6 @@
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::{Debug, Display};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -9,7 +9,10 @@ use uuid::Uuid;
 /// A UUIDv7: a time in milliseconds, a number within that millisecond, and 62 random bits that all
 /// ids of a node's incarnation share. Ids from one [`MemberIds`] sort in the order in which they
 /// were made. An id is no secret: others can be guessed from it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[debug("{_0}")]
 #[serde(transparent)]
 #[cfg_attr(
     feature = "schemars",
@@ -71,18 +74,6 @@ pub(crate) const RANDOM_MAX: u64 = (1 << 62) - 1;
 /// The fixed bits of a UUIDv7.
 const VERSION: u128 = 7 << 76;
 const VARIANT: u128 = 0b10 << 62;
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl fmt::Debug for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 impl FromStr for MemberId {
     type Err = MemberIdError;

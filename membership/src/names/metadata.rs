@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use derive_more::Display;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -26,7 +26,9 @@ pub const METADATA_BYTES_MAX: usize = 4_096;
 /// assert_eq!(Metadata::default().as_json(), "{}");
 /// # Ok::<(), tidings_membership::MetadataError>(())
 /// ```
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(derive_more::Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{}", self.as_json())]
+#[debug("{self}")]
 #[cfg_attr(
     feature = "schemars",
     derive(schemars::JsonSchema),
@@ -137,18 +139,6 @@ impl FromStr for Metadata {
 
     fn from_str(json: &str) -> Result<Self, MetadataError> {
         Self::parse(json)
-    }
-}
-
-impl fmt::Display for Metadata {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_json())
-    }
-}
-
-impl fmt::Debug for Metadata {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_json())
     }
 }
 

@@ -1,9 +1,9 @@
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER_PERMISSIVE;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -15,13 +15,15 @@ pub const SCHEMA_BYTES_MAX: usize = 16_384;
 ///
 /// It is a JSON object, `true` or `false`, of at most 16,384 bytes. The text is kept unchanged, except
 /// for a byte-order mark, so that its [digest](Self::digest) is the same everywhere. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[debug("{:?}", self.digest())]
 #[serde(try_from = "String", into = "String")]
 #[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct Schema(Arc<str>);
 
 /// The SHA-256 of a schema's text. Displayed as `sha256:` and 64 hexadecimal digits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{PREFIX}{}", HEXLOWER_PERMISSIVE.encode(_0))]
 pub struct SchemaDigest([u8; 32]);
 
 /// A text is not a valid schema or digest.
@@ -82,19 +84,6 @@ impl TryFrom<String> for Schema {
 impl From<Schema> for String {
     fn from(schema: Schema) -> Self {
         schema.as_str().to_owned()
-    }
-}
-
-impl fmt::Debug for Schema {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.digest().fmt(f)
-    }
-}
-
-impl fmt::Display for SchemaDigest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(PREFIX)?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 

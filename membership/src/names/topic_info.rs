@@ -1,5 +1,4 @@
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId};
 
@@ -93,16 +92,20 @@ pub enum TopicInfoError {
 }
 
 /// A text field of [`TopicInfo`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 #[non_exhaustive]
 pub enum TopicPart {
     /// [`TopicInfo::description`].
+    #[display("the description")]
     Description,
     /// [`TopicInfo::content_type`].
+    #[display("the content type")]
     ContentType,
     /// [`TopicInfo::owner`].
+    #[display("the owner")]
     Owner,
     /// [`TopicInfo::schema`].
+    #[display("the schema")]
     Schema,
 }
 
@@ -132,16 +135,5 @@ impl TopicInfo {
             }
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for TopicPart {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Description => "the description",
-            Self::ContentType => "the content type",
-            Self::Owner => "the owner",
-            Self::Schema => "the schema",
-        })
     }
 }

@@ -15,7 +15,6 @@ pub(crate) mod quorum;
 pub(crate) mod receiver;
 pub(crate) mod tracker;
 
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -30,6 +29,8 @@ use self::tracker::{Accepted, AssuredTracker};
 ///
 /// It is ready within the timeout of the message. The message is sent even if nobody awaits this.
 /// Once this is dropped, the node does not send the message again.
+#[derive(derive_more::Debug)]
+#[debug("Assured {{ id: {id}, members: {members}, .. }}")]
 #[must_use = "await the outcomes, or use `broadcast` if you do not need them"]
 pub struct Assured {
     tracker: Arc<AssuredTracker>,
@@ -46,15 +47,6 @@ pub(crate) struct Safety {
     /// Resolves once the message is safe, or there is no point in waiting for that. None afterwards.
     pub(crate) settled: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
     pub(crate) copies: Box<dyn Fn() -> Copies + Send + Sync>,
-}
-
-impl fmt::Debug for Assured {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Assured")
-            .field("id", &self.id)
-            .field("members", &self.members)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Assured {

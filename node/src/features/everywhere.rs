@@ -7,10 +7,10 @@
 
 pub(crate) mod barriers;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_more::Display;
 use tidings_identity::NodeRun;
 use tidings_membership::View;
 use tidings_transport::Transport;
@@ -41,25 +41,18 @@ pub struct UnconfirmedNode {
 }
 
 /// Why a node has not confirmed the subscriptions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 #[non_exhaustive]
 pub enum UnconfirmedReason {
     /// This node has not sent the subscriptions yet. It no longer occurs, because they leave at once.
+    #[display("not told yet")]
     Untold,
     /// There is no link to that node.
+    #[display("no link")]
     NoLink,
     /// There is a link, but no answer has arrived in time.
+    #[display("no answer in time")]
     NoAnswer,
-}
-
-impl fmt::Display for UnconfirmedReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Untold => "not told yet",
-            Self::NoLink => "no link",
-            Self::NoAnswer => "no answer in time",
-        })
-    }
 }
 
 /// Returns the names of nodes, with their reasons.

@@ -1,6 +1,5 @@
 //! Reads the data directory of a running node consistently, and prepares a restored one for its first start.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
@@ -17,6 +16,8 @@ use crate::features::{history, kept};
 
 /// A file of the data directory, with the content that it had at the time of its [backup](Node::backup_files).
 /// Reading blocks, and fails once the node has stopped.
+#[derive(derive_more::Debug)]
+#[debug("BackupFile({name:?})")]
 pub struct BackupFile {
     name: &'static str,
     bytes: u64,
@@ -99,12 +100,6 @@ impl Read for BackupFile {
             true => Err(io::Error::other("the node has stopped")),
             false => Ok(count),
         }
-    }
-}
-
-impl fmt::Debug for BackupFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("BackupFile").field(&self.name).finish()
     }
 }
 

@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,6 +20,8 @@ use crate::control::gossip_scheduler::{GossipScheduler, NextGossip};
 /// it may use one second's messages and 64 MiB at once. Messages beyond the budget wait.
 ///
 /// Once the receiver is dropped, the node drops all gossip that arrives.
+#[derive(derive_more::Debug)]
+#[debug("GossipReceiver {{ .. }}")]
 pub struct GossipReceiver {
     gossip: Arc<GossipInbox>,
     token: CancellationToken,
@@ -83,12 +84,6 @@ impl Drop for GossipReceiver {
         );
         drop(state);
         blocked.values().for_each(|room| room.notify_waiters());
-    }
-}
-
-impl fmt::Debug for GossipReceiver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GossipReceiver").finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,7 @@
-use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use derive_more::Display;
 use tidings_identity::{Incarnation, NodeId};
 
 use crate::LinkNumber;
@@ -86,23 +86,16 @@ pub struct LinkUp {
 }
 
 /// The path of a link's packets. Its text form is `direct`, `via n1` or `TCP`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 #[non_exhaustive]
 pub enum LinkPath {
     /// They go straight to the peer, over UDP.
+    #[display("direct")]
     Direct,
     /// This node forwards them, without being able to read them.
+    #[display("via {_0}")]
     Relay(NodeId),
     /// They go through a TCP connection to the peer, because UDP got no answer.
+    #[display("TCP")]
     Tcp,
-}
-
-impl fmt::Display for LinkPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Direct => f.write_str("direct"),
-            Self::Relay(relay) => write!(f, "via {relay}"),
-            Self::Tcp => f.write_str("TCP"),
-        }
-    }
 }

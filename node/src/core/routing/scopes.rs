@@ -1,7 +1,7 @@
 use std::collections::HashMap;
-use std::ops::Deref;
 use std::sync::Arc;
 
+use derive_more::Deref;
 use parking_lot::Mutex;
 use tidings_membership::Scope;
 
@@ -21,8 +21,9 @@ pub(crate) struct Scopes {
 }
 
 /// The routes of a scope, which stays in use as long as this value exists.
-#[derive(Debug)]
+#[derive(Debug, Deref)]
 pub(crate) struct HeldRoutes {
+    #[deref(forward)]
     routes: Arc<Routes>,
     scopes: Arc<Scopes>,
 }
@@ -53,14 +54,6 @@ impl Default for Scopes {
             routes: papaya::HashMap::with_hasher(hasher()),
             held: Mutex::default(),
         }
-    }
-}
-
-impl Deref for HeldRoutes {
-    type Target = Routes;
-
-    fn deref(&self) -> &Routes {
-        &self.routes
     }
 }
 

@@ -1,9 +1,9 @@
 //! An agent as lists show it, and the bound on its size.
 
 use std::cmp::Ordering;
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, MemberId, Metadata, Pattern, QueueGroup, Scope};
@@ -58,7 +58,8 @@ pub struct AgentWorker {
 }
 
 /// Identifies an agent for as long as its session is open. Its text is like `n1/17`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
+#[display("{node}/{number}")]
 #[serde(try_from = "String", into = "String")]
 #[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct AgentId {
@@ -158,12 +159,6 @@ pub(crate) fn keep_first<T>(subscriptions: &mut Vec<T>, order: impl Fn(&T, &T) -
 /// Returns the length of a name in JSON. Names have no control characters.
 fn escaped_bytes(name: &str) -> usize {
     name.len() + name.matches(['"', '\\']).count()
-}
-
-impl fmt::Display for AgentId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.node, self.number)
-    }
 }
 
 impl FromStr for AgentId {

@@ -1,5 +1,4 @@
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use tidings_bounds::Time;
 use tidings_identity::NodeId;
@@ -27,7 +26,10 @@ pub enum WaitFor {
 }
 
 /// The outcome of an assured message for one member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 #[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
@@ -49,9 +51,11 @@ pub enum Outcome {
     Died,
     /// The member's node left, died, or was considered dead before it reported an outcome.
     /// A node that was only cut off may have the message, or may still receive it.
+    #[display("node lost")]
     NodeLost,
     /// The timeout passed before anything was known. The member may have the message,
     /// or may still receive it.
+    #[display("timed out")]
     TimedOut,
 }
 
@@ -125,19 +129,5 @@ impl Outcomes {
             .iter()
             .filter(|member| member.outcome == outcome);
         same.count()
-    }
-}
-
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Taken => "taken",
-            Self::Acknowledged => "acknowledged",
-            Self::Refused => "refused",
-            Self::Left => "left",
-            Self::Died => "died",
-            Self::NodeLost => "node lost",
-            Self::TimedOut => "timed out",
-        })
     }
 }

@@ -2,7 +2,6 @@
 //! delivered twice, and their outcomes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -24,6 +23,8 @@ use crate::core::stats::Counters;
 ///
 /// Sequence numbers grow by one but may arrive out of order. So all numbers below
 /// `next` have arrived, except those in `missing`.
+#[derive(derive_more::Debug)]
+#[debug("PeerReceiver {{ .. }}")]
 pub(crate) struct PeerReceiver {
     /// Sends a report to that node.
     send_report: Box<dyn Fn(&AssuredControl) + Send + Sync>,
@@ -257,12 +258,6 @@ impl Acknowledge for AckHandle {
         let statuses = [(member, DeliveryStatus::Acknowledged)];
         AssuredControl::reports(self.number, &statuses)
             .for_each(|report| (self.from.send_report)(&report));
-    }
-}
-
-impl fmt::Debug for PeerReceiver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerReceiver").finish_non_exhaustive()
     }
 }
 

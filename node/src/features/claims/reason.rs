@@ -1,6 +1,6 @@
-use std::fmt;
 use std::sync::Arc;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// Why a claimant wants a claim: one line of up to 200 bytes, which proves nothing.
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// assert_eq!(ClaimReason::from(" new\nprices ").as_str(), "new prices");
 /// ```
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(from = "String")]
 #[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct ClaimReason(Arc<str>);
@@ -40,12 +40,6 @@ impl From<&str> for ClaimReason {
 impl From<String> for ClaimReason {
     fn from(text: String) -> Self {
         text.as_str().into()
-    }
-}
-
-impl fmt::Display for ClaimReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -2,7 +2,6 @@
 //! once what has happened. Changes of memberships are left to the [task](super::task), in portions.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +37,8 @@ type Cleanup = Box<dyn FnOnce() + Send>;
 /// The guards that count a claim towards the limits of its claimant until its ticket is withdrawn.
 type Counted = Box<dyn Send>;
 
+#[derive(derive_more::Debug)]
+#[debug("Claims {{ .. }}")]
 pub(crate) struct Claims {
     pub(super) membership: Membership,
     pub(super) quorum: Arc<Quorum>,
@@ -404,12 +405,6 @@ impl State {
             listener.status.send_modify(|status| *status = Err(reason));
             self.chores.extend(listener.cleanup.map(Chore::Cleanup));
         }
-    }
-}
-
-impl fmt::Debug for Claims {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Claims").finish_non_exhaustive()
     }
 }
 

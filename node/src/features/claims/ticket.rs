@@ -4,9 +4,9 @@
 //! no subscription gets, so a session cannot forge a ticket.
 
 use std::cmp::Reverse;
-use std::fmt;
 use std::time::Duration;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic};
@@ -53,7 +53,8 @@ pub(super) struct Terms {
 }
 
 /// The holder of a claim, or a standby.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{} on {node}", agent.as_ref().map_or("an agent", AgentName::as_str))]
 #[non_exhaustive]
 #[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub struct Claimant {
@@ -183,13 +184,6 @@ impl Terms {
     pub(super) fn metadata(&self) -> Metadata {
         let json = serde_json::to_string(self).expect("terms always serialise");
         Metadata::parse(&json).expect("terms are valid metadata")
-    }
-}
-
-impl fmt::Display for Claimant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let agent = self.agent.as_ref().map_or("an agent", AgentName::as_str);
-        write!(f, "{agent} on {}", self.node)
     }
 }
 

@@ -1,5 +1,4 @@
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::features::quorum::listing::GIVE_UP;
@@ -17,27 +16,35 @@ pub struct ClaimWait {
 }
 
 /// The reason for a wait. It displays as a sentence for people.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 #[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub enum WaitCode {
     /// The standby's node has just started, and is looking for its peers.
+    #[display("the standby's node has just started, and is looking for its peers")]
     Starting,
     /// A claimant's node is down, and that claimant may hold the claim until its TTL has passed.
+    #[display("a claimant's node is down, and its TTL has not passed")]
     HolderDown,
     /// The standby's node does not reach a majority of the cluster's voters.
+    #[display("the standby's node reaches no majority of the voters; {GIVE_UP}")]
     NoMajority,
     /// Fewer than `min_nodes` nodes answer.
+    #[display("fewer than min_nodes nodes answer")]
     TooFewNodes,
     /// Too few nodes have run for long enough to count towards `min_nodes`. Only the claimants of older nodes wait for that.
+    #[display("a node counts towards min_nodes only once it has run for the TTL and 5 s")]
     NewNodes,
     /// A live node has not answered.
+    #[display("a live node has not answered")]
     SilentNode,
     /// There is a claimant on a node that the standby's node cannot reach.
+    #[display("there is a claimant on a node that the standby's node cannot reach")]
     UnreachableRival,
     /// A reason that only a later release knows.
     #[serde(other)]
+    #[display("this release does not know the reason")]
     Other,
 }
 
@@ -57,29 +64,5 @@ impl ClaimWait {
     pub(super) fn is_like(&self, other: &Self) -> bool {
         let [one, two] = [self, other].map(|wait| wait.until_ms.unwrap_or(0));
         self.code == other.code && one.abs_diff(two) < 1_000
-    }
-}
-
-impl fmt::Display for WaitCode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Starting => "the standby's node has just started, and is looking for its peers",
-            Self::HolderDown => "a claimant's node is down, and its TTL has not passed",
-            Self::NoMajority => {
-                return write!(
-                    f,
-                    "the standby's node reaches no majority of the voters; {GIVE_UP}"
-                );
-            }
-            Self::TooFewNodes => "fewer than min_nodes nodes answer",
-            Self::NewNodes => {
-                "a node counts towards min_nodes only once it has run for the TTL and 5 s"
-            }
-            Self::SilentNode => "a live node has not answered",
-            Self::UnreachableRival => {
-                "there is a claimant on a node that the standby's node cannot reach"
-            }
-            Self::Other => "this release does not know the reason",
-        })
     }
 }

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use tidings_membership::Pattern;
 use twox_hash::XxHash3_128;
@@ -25,15 +26,18 @@ pub struct Cursor(pub(super) Content);
 /// Where in the history a reader begins.
 ///
 /// As text it is `now`, `first`, `last-` and a number, or a cursor.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 #[non_exhaustive]
 pub enum Start {
     /// After all messages that the node has.
+    #[display("now")]
     Now,
     /// Before the first message that was ever recorded. The reader is told of a gap if any message has been
     /// removed.
+    #[display("first")]
     First,
     /// Before the latest messages, so that this many are replayed.
+    #[display("last-{_0}")]
     Last(usize),
     /// After the messages that the reader had received when it got this cursor.
     After(Cursor),
@@ -192,17 +196,6 @@ impl FromStr for Start {
             None if text == "now" => Ok(Self::Now),
             None if text == "first" => Ok(Self::First),
             None => text.parse().map(Self::After),
-        }
-    }
-}
-
-impl fmt::Display for Start {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Now => f.write_str("now"),
-            Self::First => f.write_str("first"),
-            Self::Last(count) => write!(f, "last-{count}"),
-            Self::After(cursor) => cursor.fmt(f),
         }
     }
 }

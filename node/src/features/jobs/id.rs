@@ -1,7 +1,7 @@
-use std::fmt;
 use std::str::FromStr;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use derive_more::Display;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidings_membership::{Scope, Topic};
@@ -9,7 +9,9 @@ use tidings_membership::{Scope, Topic};
 use crate::core::questions::encode;
 
 /// The id of a job, which every node of the cluster understands. Its text is 32 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{_0:032x}")]
+#[debug("{self}")]
 #[cfg_attr(
     feature = "schemars",
     derive(schemars::JsonSchema),
@@ -83,18 +85,6 @@ pub(super) fn fingerprint(bytes: &[u8]) -> u128 {
     let hash = digest(&SHA256, bytes);
     let half = hash.as_ref().first_chunk();
     u128::from_be_bytes(*half.expect("the hash has 32 bytes"))
-}
-
-impl fmt::Display for JobId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
-impl fmt::Debug for JobId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
 }
 
 impl FromStr for JobId {

@@ -1,9 +1,9 @@
 //! The descriptions of jobs that users get.
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Pattern, Topic};
@@ -30,7 +30,10 @@ pub struct JobReceipt {
 }
 
 /// The state of a job. Lists show the states in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display("{}", self.name())]
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub enum JobState {
@@ -77,12 +80,6 @@ impl JobState {
     }
 }
 
-impl fmt::Display for JobState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
-    }
-}
-
 /// A change that a user makes to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -124,30 +121,23 @@ pub struct JobChanges {
 }
 
 /// Why a worker no longer has a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 #[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub enum StopReason {
     /// Somebody has cancelled the job.
+    #[display("the job was cancelled")]
     Cancelled,
     /// The worker has reported no progress within the job's deadline.
+    #[display("the worker reported no progress within the deadline")]
     Deadline,
     /// The job has gone to another worker because this one was unreachable or has lost its right.
+    #[display("the job went to another worker")]
     Superseded,
     /// The worker's session has ended, or its node is leaving.
+    #[display("the worker's session ended")]
     Ended,
-}
-
-impl fmt::Display for StopReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Cancelled => "the job was cancelled",
-            Self::Deadline => "the worker reported no progress within the deadline",
-            Self::Superseded => "the job went to another worker",
-            Self::Ended => "the worker's session ended",
-        })
-    }
 }
 
 /// A job, as a node that stores it describes it. Times are since the Unix epoch.

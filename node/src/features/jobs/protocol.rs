@@ -18,13 +18,15 @@ use crate::features::release_0_6;
 use crate::features::resume_key::Mark;
 
 /// A message on a channel.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, derive_more::From)]
 pub(crate) enum JobMessage {
     /// From a scheduler to the workers of a node.
+    #[from]
     Order(Order),
     /// From the workers of a node to a scheduler.
     Report(Report),
     /// Between two schedulers.
+    #[from]
     Replication(Replication),
     /// A question to a scheduler, with the asker's number for it.
     Query(u64, Query),
@@ -357,18 +359,6 @@ impl Outcome {
     /// retained gets lost, the scheduler's next inquiry finds the attempt lost, which does no harm.
     pub(super) fn is_retained(&self) -> bool {
         !matches!(self, Self::Lost | Self::Declined | Self::Forbidden)
-    }
-}
-
-impl From<Order> for JobMessage {
-    fn from(order: Order) -> Self {
-        Self::Order(order)
-    }
-}
-
-impl From<Replication> for JobMessage {
-    fn from(message: Replication) -> Self {
-        Self::Replication(message)
     }
 }
 

@@ -1,5 +1,4 @@
-use std::fmt;
-
+use derive_more::Display;
 use tidings_identity::{Incarnation, NodeId};
 
 use crate::core::message::Message;
@@ -10,7 +9,8 @@ pub const CHANGE_HEADER: &str = "Tidings-Change";
 /// The number of a change, and that of the same server's previous change on the same node.
 ///
 /// A subscriber that has received the previous change has missed none of that node in between.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{node} {incarnation} {after} {number}")]
 #[non_exhaustive]
 pub struct ChangeNumber {
     /// The node on which the change was published.
@@ -42,13 +42,6 @@ impl ChangeNumber {
             after,
             number,
         })
-    }
-}
-
-impl fmt::Display for ChangeNumber {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (node, incarnation) = (&self.node, self.incarnation);
-        write!(f, "{node} {incarnation} {} {}", self.after, self.number)
     }
 }
 

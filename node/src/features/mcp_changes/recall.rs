@@ -75,6 +75,8 @@ pub enum Recalled {
 
 /// The answers of all nodes, as they arrive. It holds at most one answer of each node, of up to
 /// 64 KiB, and asks for the next one when the caller has taken it.
+#[derive(derive_more::Debug)]
+#[debug("Recall {{ asked: {asked:?}, .. }}")]
 pub struct Recall {
     /// Results that need no question.
     known: VecDeque<Recalled>,
@@ -186,13 +188,6 @@ impl Recall {
             node: silent.node,
             incarnation: silent.incarnation,
         })
-    }
-}
-
-impl std::fmt::Debug for Recall {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut debug = f.debug_struct("Recall");
-        debug.field("asked", &self.asked).finish_non_exhaustive()
     }
 }
 

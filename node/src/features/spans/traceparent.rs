@@ -1,9 +1,10 @@
-use std::fmt;
+use derive_more::Display;
 
 use crate::core::message::Message;
 
 /// The value of the header `traceparent`: a span, and whether its trace is recorded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
+#[display("00-{trace_id:032x}-{span_id:016x}-{flags:02x}")]
 pub(super) struct TraceParent {
     pub(super) trace_id: u128,
     /// 0 before the first span of a new trace.
@@ -51,17 +52,6 @@ impl TraceParent {
             span_id: span_id.try_into().ok()?,
             flags: u8::try_from(flags).ok()? & (SAMPLED | RANDOM_TRACE_ID),
         })
-    }
-}
-
-impl fmt::Display for TraceParent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            trace_id,
-            span_id,
-            flags,
-        } = self;
-        write!(f, "00-{trace_id:032x}-{span_id:016x}-{flags:02x}")
     }
 }
 

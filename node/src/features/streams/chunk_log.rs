@@ -4,10 +4,10 @@
 //! feeds send them as they are. A *position* counts their bytes from the beginning of the stream.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The stored chunks of a stream.
@@ -24,11 +24,13 @@ pub(crate) struct ChunkLog {
 }
 
 /// How a stream has ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
 pub enum StreamEnd {
     /// The writer finished the stream. Nothing is missing.
     Complete,
     /// The writer gave up, for this reason.
+    #[display("failed: {_0}")]
     Failed(Box<str>),
     /// Nobody writes the stream any more. The writer was dropped without ending it, or the run
     /// of its node has ended or is considered dead. The chunks so far are as they were written.
@@ -167,15 +169,6 @@ impl StreamEnd {
         match self {
             Self::Failed(reason) => reason,
             Self::Complete | Self::Aborted => "",
-        }
-    }
-}
-
-impl fmt::Display for StreamEnd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Failed(reason) => write!(f, "failed: {reason}"),
-            other => f.write_str(other.name()),
         }
     }
 }

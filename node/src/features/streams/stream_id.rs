@@ -13,7 +13,8 @@ use crate::core::routing::inbox_locations::is_inbox;
 ///
 /// It is one token of a topic, unless the stream has a [name](Self::name), as in
 /// `named.n1-1764182400000-7.chat.42`. A valid id does not mean that the stream exists.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[debug("{self}")]
 #[cfg_attr(
     feature = "schemars",
     derive(schemars::JsonSchema),
@@ -117,12 +118,6 @@ impl fmt::Display for StreamId {
             Some(name) => write!(f, "named.{node}-{incarnation}-{number}.{name}"),
             None => write!(f, "{node}-{incarnation}-{number}"),
         }
-    }
-}
-
-impl fmt::Debug for StreamId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self}")
     }
 }
 

@@ -1,9 +1,9 @@
 //! The JSON with which `tidings mcp serve` attaches its agent to a node.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::claims::ClaimReason;
@@ -117,7 +117,7 @@ impl AttachEvent {
 }
 
 /// The name of an attached agent, which is also one part of its topics.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
 pub struct McpAgentName(AgentName);
@@ -182,12 +182,6 @@ impl TryFrom<String> for McpAgentName {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()
-    }
-}
-
-impl fmt::Display for McpAgentName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

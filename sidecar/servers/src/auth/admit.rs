@@ -1,13 +1,13 @@
 //! The rule for a node without identities: it admits the clients on its own machine that run as its
 //! own user or as root, and those that the setting `admit` names.
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
 use axum::http::header::{CONNECTION, HOST};
 use axum::http::uri::Authority;
 use axum::http::{Request, Version};
+use derive_more::Display;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
@@ -17,16 +17,19 @@ use tracing::info;
 use crate::unix_user::UnixUser;
 
 /// Clients that a node without identities admits besides its own user and root.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(try_from = "String", into = "String")]
 pub enum Admit {
     /// `user:ada`: a user of this machine, by name or number.
+    #[display("user:{_0}")]
     User(String),
     /// `group:staff`: the users of this machine in a group, by its name or number.
+    #[display("group:{_0}")]
     Group(String),
     /// `10.0.0.0/8` or `10.0.0.7`: everybody who connects from these addresses.
     Network(IpNet),
     /// `everybody`
+    #[display("everybody")]
     Everybody,
 }
 
@@ -193,17 +196,6 @@ impl FromStr for Admit {
                     .map(Self::Network)
                     .map_err(|_| AdmitError(text.into()))
             }
-        }
-    }
-}
-
-impl fmt::Display for Admit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::User(name) => write!(f, "user:{name}"),
-            Self::Group(name) => write!(f, "group:{name}"),
-            Self::Network(network) => network.fmt(f),
-            Self::Everybody => f.write_str("everybody"),
         }
     }
 }

@@ -1,5 +1,3 @@
-use std::fmt;
-
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -7,7 +5,8 @@ use data_encoding::BASE32_NOPAD;
 
 /// The public key of a NATS user. Its text form is base
 /// 32 of a prefix byte, an Ed25519 key and a checksum.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[debug("UserKey")]
 pub(super) struct UserKey([u8; 32]);
 
 /// The text is not the public key of a NATS user.
@@ -37,12 +36,6 @@ impl UserKey {
         };
         let key = UnparsedPublicKey::new(&ED25519, self.0);
         key.verify(text.as_bytes(), &signature).is_ok()
-    }
-}
-
-impl fmt::Debug for UserKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("UserKey")
     }
 }
 

@@ -15,7 +15,8 @@ pub(super) enum PasswordSecret {
 }
 
 /// The hash of a token. Tokens are long and random, so a fast hash is enough.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[debug("TokenSecret")]
 pub(super) struct TokenSecret([u8; 32]);
 
 /// Why a text is not a usable hash.
@@ -124,12 +125,6 @@ pub fn hash_token(token: &str) -> String {
 impl fmt::Debug for PasswordSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PasswordSecret")
-    }
-}
-
-impl fmt::Debug for TokenSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenSecret")
     }
 }
 

@@ -11,7 +11,8 @@ use super::hex::Hex;
 use crate::address::unquoted;
 
 /// Lets a node join: the fingerprint of the cluster's authority, and a secret that the issuer knows.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
+#[debug("Token(…)")]
 pub struct Token {
     pub(super) authority: Fingerprint,
     pub(super) secret: Secret,
@@ -56,12 +57,6 @@ impl fmt::Display for Token {
         let mut bytes = [&self.authority[..], &self.secret.0].concat();
         bytes.extend(checksum(&bytes));
         write!(f, "{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_lowercase())
-    }
-}
-
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token(…)")
     }
 }
 

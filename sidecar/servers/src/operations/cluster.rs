@@ -4,8 +4,8 @@
 //! that answer with a bare array instead are in `http/routes/lists.rs`.
 
 use std::collections::HashSet;
-use std::fmt;
 
+use derive_more::Display;
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -247,7 +247,8 @@ pub(crate) struct MarkedMember {
 }
 
 /// The position of a member in the sorted list. As text, it is `node/member`.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema, Display)]
+#[display("{node}/{member}")]
 pub(crate) struct MemberPosition {
     node: NodeId,
     member: MemberId,
@@ -305,12 +306,6 @@ impl ListMembers {
             next,
             total: self.wants_total.then(total),
         }
-    }
-}
-
-impl fmt::Display for MemberPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.node, self.member)
     }
 }
 

@@ -1,10 +1,10 @@
 //! The caller and the resources that a handler may use, and the errors that it may return.
 
 use std::collections::HashSet;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_more::Deref;
 use tidings::access::{Access, Denied};
 use tidings::errors::OpenError;
 use tidings::history::{History, HistoryError};
@@ -41,7 +41,9 @@ enum Origin {
 }
 
 /// The jobs of a scope, with the session and the slot that a request has borrowed for them.
+#[derive(Deref)]
 pub(crate) struct BorrowedJobs {
+    #[deref]
     jobs: Jobs,
     _session: Option<Arc<Session>>,
     _slot: Option<LongRequestSlot>,
@@ -200,14 +202,6 @@ impl BorrowedJobs {
             Ok(ended) => ended,
             Err(_) => self.get(id).await,
         }
-    }
-}
-
-impl Deref for BorrowedJobs {
-    type Target = Jobs;
-
-    fn deref(&self) -> &Jobs {
-        &self.jobs
     }
 }
 

@@ -1,5 +1,3 @@
-use std::fmt;
-
 use reqwest::header::{HeaderName, HeaderValue};
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Serialize};
@@ -32,7 +30,8 @@ pub struct TracingConfig {
 
 /// The address of a collector, such as `http://127.0.0.1:4318`. A user and password in it are sent
 /// along. Its debug output is without them, and without the query.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, Serialize, Deserialize)]
+#[debug("Endpoint({:?})", self.without_secrets())]
 #[serde(try_from = "String", into = "String")]
 pub struct Endpoint {
     text: SecretString,
@@ -188,14 +187,6 @@ impl From<Endpoint> for String {
 impl PartialEq for Endpoint {
     fn eq(&self, other: &Self) -> bool {
         self.text.expose_secret() == other.text.expose_secret()
-    }
-}
-
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Endpoint")
-            .field(&self.without_secrets())
-            .finish()
     }
 }
 

@@ -1,7 +1,6 @@
 //! The keys that verify tokens. Each accepts one algorithm, whatever the header of a token asks for.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +20,8 @@ use crate::api::KeySetAnswer;
 use crate::auth::config::IdentitiesConfig;
 
 /// A key with which an application signs the tokens of its users: an entry of `[[token_keys]]`.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[debug("TokenKeyConfig({name:?})")]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct TokenKeyConfig {
@@ -97,7 +97,8 @@ pub struct TokenKeyError {
 #[derive(Debug, Clone, Default)]
 pub struct TokenKeys(pub(crate) Vec<TokenKey>);
 
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("TokenKey({name:?})")]
 pub(crate) struct TokenKey {
     pub(crate) name: String,
     pub(crate) roles: BTreeSet<String>,
@@ -386,18 +387,6 @@ fn is_variable(text: &str) -> bool {
     let mut brackets = [("${", "}"), ("$(", ")"), ("{{", "}}")].into_iter();
     brackets.any(|(start, end)| text.starts_with(start) && text.ends_with(end))
         || text.strip_prefix('$').is_some_and(is_name)
-}
-
-impl fmt::Debug for TokenKeyConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "TokenKeyConfig({:?})", self.name)
-    }
-}
-
-impl fmt::Debug for TokenKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "TokenKey({:?})", self.name)
-    }
 }
 
 /// Bounds the work for a token with a wrong signature, which is tried with every key.

@@ -1,7 +1,6 @@
 //! Reads secrets, public keys and key sets in the forms in which people save them, and finds the
 //! algorithms that fit each key.
 
-use std::fmt;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -22,7 +21,8 @@ use x509_parser::public_key::RSAPublicKey;
 use super::jwt::{Jwt, algorithm_named};
 
 /// A secret or a public key.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("VerifyingKey({name:?})")]
 pub(super) struct VerifyingKey {
     /// Its `kid`, if it is part of a set.
     pub(super) name: Option<String>,
@@ -86,12 +86,6 @@ impl PartialEq for VerifyingKey {
         self.name == other.name
             && self.fingerprint == other.fingerprint
             && self.allowed == other.allowed
-    }
-}
-
-impl fmt::Debug for VerifyingKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "VerifyingKey({:?})", self.name)
     }
 }
 

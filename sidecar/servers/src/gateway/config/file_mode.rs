@@ -1,10 +1,11 @@
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// A file's permissions, written as for `chmod`: `0600`
 /// or `660`, three octal digits after an optional `0`.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{_0:04o}")]
+#[debug("{self}")]
 #[serde(try_from = "String", into = "String")]
 pub struct FileMode(u32);
 
@@ -36,18 +37,6 @@ impl TryFrom<String> for FileMode {
 impl From<FileMode> for String {
     fn from(mode: FileMode) -> Self {
         mode.to_string()
-    }
-}
-
-impl fmt::Display for FileMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:04o}", self.0)
-    }
-}
-
-impl fmt::Debug for FileMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

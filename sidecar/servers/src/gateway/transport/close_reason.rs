@@ -16,11 +16,12 @@ use tidings::errors::RecvError;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a connection ends.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::From)]
 pub(crate) enum CloseReason {
     /// The client closed the connection, or its process or machine is gone.
     Disconnected(io::ErrorKind),
     /// The gateway closes the connection and sends the client this error.
+    #[from]
     Refused(ClientError),
     /// The node has got its first identity. The client gets no error, because many clients would give
     /// up instead of reconnecting with their credentials.
@@ -96,11 +97,5 @@ impl From<RecvError> for CloseReason {
             // The node stops, or the agent seems to have moved. In both cases a client that is still there reconnects.
             _ => Self::NodeStopped,
         }
-    }
-}
-
-impl From<ClientError> for CloseReason {
-    fn from(error: ClientError) -> Self {
-        Self::Refused(error)
     }
 }

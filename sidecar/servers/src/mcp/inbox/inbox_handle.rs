@@ -1,11 +1,11 @@
-use std::fmt;
-
+use derive_more::Display;
 use tidings::view::Incarnation;
 use tidings::{Node, NodeId};
 
 /// The handle of an inbox: its node, the node's incarnation, and a secret, as in
 /// `n1-1764182400000-` and 32 hexadecimal digits. Agents return it unchanged.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Display)]
+#[display("{node}-{incarnation}-{secret}")]
 pub(crate) struct InboxHandle {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
@@ -33,12 +33,6 @@ impl InboxHandle {
             incarnation: incarnation.into(),
             secret: secret.to_owned(),
         })
-    }
-}
-
-impl fmt::Display for InboxHandle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}", self.node, self.incarnation, self.secret)
     }
 }
 

@@ -1,7 +1,7 @@
 use std::collections::HashMap;
-use std::ops::Deref;
 use std::sync::Arc;
 
+use derive_more::Deref;
 use parking_lot::Mutex;
 use tidings::gateway::{Capacity, Charge, Refusal};
 use tidings::monitoring::{ExplainedResource, Resource};
@@ -42,18 +42,11 @@ struct Open {
 }
 
 /// An inbox that counts towards the limits while it is listed.
-#[derive(Debug)]
+#[derive(Debug, Deref)]
 struct Charged<T> {
+    #[deref]
     inbox: Arc<T>,
     _charge: Charge,
-}
-
-impl<T> Deref for Charged<T> {
-    type Target = Arc<T>;
-
-    fn deref(&self) -> &Arc<T> {
-        &self.inbox
-    }
 }
 
 impl Inboxes {
