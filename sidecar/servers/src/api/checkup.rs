@@ -11,6 +11,7 @@ use tidings::{Node, NodeId, Scope, Topic};
 use super::nodes::NodeAnswer;
 
 /// The results of testing a node against its peers.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 #[schemars(rename = "Checkup")]
@@ -18,6 +19,7 @@ pub struct CheckupAnswer {
     /// All nodes that the tested node knows, and its links to them.
     pub nodes: Vec<NodeAnswer>,
     /// Its certificate, or `None` if it runs alone.
+    #[serialize_always]
     pub certificate: Option<CertificateAnswer>,
     /// Its wall clock, in seconds since the Unix epoch.
     pub now_unix: u64,
@@ -39,12 +41,11 @@ pub struct CheckupAnswer {
     #[serde(default)]
     pub job_disk_full: bool,
     /// Why its store of jobs cannot be used, unless the cause is a full disk.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_store_problem: Option<String>,
     /// Why its data directory may belong to another node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir_warning: Option<String>,
     /// The size of a UDP socket's receive buffer that its system grants, if that is known.
+    #[serialize_always]
     pub socket_buffer_bytes: Option<usize>,
     /// One entry for each link. Results that need an answer are null if the peer is too old or too busy.
     pub peers: Vec<PeerCheckupAnswer>,
@@ -58,13 +59,10 @@ pub struct CheckupAnswer {
     #[serde(default)]
     pub jobs_lacking_copies: u64,
     /// Its last attempt to renew its certificate, or `None` if it has made none or renewal is off.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renewal: Option<RenewalAnswer>,
     /// The authority of its certificate, if it has a TLS directory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<AuthorityAnswer>,
     /// Its last long pause, if it has had one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_pause: Option<PauseAnswer>,
     /// The limits that it has reached in the last five minutes, or because of which a peer has refused it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -73,10 +71,8 @@ pub struct CheckupAnswer {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_claims: Vec<WaitingClaimAnswer>,
     /// Why claims and serial jobs wait on it, if it reaches no majority of the voters.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub majority_problem: Option<String>,
     /// The certificate that it shows to clients, if it serves TLS.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_certificate: Option<CertificateAnswer>,
     /// The settings that differed from those in force at its last reload, and need a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

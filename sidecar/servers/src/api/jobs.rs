@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use tidings::jobs::{
     JobChanges, JobError, JobId, JobInfo, JobPage, JobReceipt, JobState, JobTopics, Schedule,
 };
@@ -31,6 +32,7 @@ pub struct JobReceiptAnswer {
 }
 
 /// A job. Times are milliseconds since the Unix epoch.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 #[schemars(rename = "Job")]
@@ -50,63 +52,46 @@ pub struct JobAnswer {
     /// The nodes that have stored it, including the owner. Some of them may have ended since.
     pub holders: Vec<NodeId>,
     /// The node of the worker that has it, or had it last.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_node: Option<NodeId>,
     /// The name of that worker's agent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<AgentName>,
     /// When it was submitted.
     pub submitted_ms: u64,
     /// When its state last changed.
     pub changed_ms: u64,
     /// When it expires, if it is waiting and has a TTL.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
     /// The last progress report of the running attempt, or of the one that has postponed the job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
     /// The error of the last attempt that failed. An answer with `error` is a refusal instead.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// Its headers, as names and values. They come with the payload.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<[String; 2]>")]
     pub headers: Vec<(String, String)>,
     /// Its payload, unless it is done or in a list.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<JobBytes>,
     /// Its result, if it is done and not in a list.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<JobBytes>,
     /// When it is due, if it waits for its time or for the end of a backoff.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due_ms: Option<u64>,
     /// Its name and times, if it is a schedule.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<JobScheduleAnswer>,
     /// Its next and past runs, if it is a schedule.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs: Option<JobRunsAnswer>,
     /// The schedule that has created it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_of: Option<JobId>,
     /// Its serial key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
     /// If it waits for its turn, the job with the same serial key that is running or goes next.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<JobId>,
     /// The job that has submitted it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<JobId>,
     /// Where in the worker's code the last error happened. Lists leave it out, and token users never see it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceback: Option<String>,
     /// The first 4 KiB of its payload, if it is done. In a list, each job has them if `payloads` is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload_start: Option<JobBytes>,
     /// The size of the whole payload. It comes with `payload_start`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload_bytes: Option<u64>,
 }
 
@@ -123,6 +108,7 @@ pub struct JobPageAnswer {
 }
 
 /// The name of a schedule, with either an interval or a cron expression.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 #[schemars(inline)]
@@ -130,13 +116,10 @@ pub struct JobScheduleAnswer {
     /// Its name.
     pub name: String,
     /// The milliseconds between its runs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every_ms: Option<u64>,
     /// Its cron expression.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cron: Option<String>,
     /// The time zone of that expression.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
 
@@ -191,19 +174,17 @@ pub struct JobChangesAnswer {
 }
 
 /// The submitter of a job or the publisher of a message, as its node vouches for it.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Sender")]
 pub struct JobSender {
     /// The identity that the sender has proved, or `unverified`.
     pub identity: String,
     /// The role of that identity.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
     /// The name that the sender gave itself. It proves nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<AgentName>,
     /// The sender's node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
 }
 

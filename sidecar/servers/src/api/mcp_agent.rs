@@ -11,6 +11,7 @@ use tidings::jobs::JobId;
 use tidings::{AgentName, Pattern, Topic};
 
 /// The request that attaches an MCP agent. The agent lives as long as the response.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 #[schemars(inline)]
@@ -27,15 +28,13 @@ pub struct AttachRequest {
     #[serde(default)]
     pub jobs: Vec<Pattern>,
     /// A random number, which gives the session [its own mail](McpAgentName::mail_of_session).
+    #[serialize_always]
     pub session: Option<u32>,
     /// The sub-agent that uses this session. Others see it as `NAME/SUB_AGENT`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sub_agent: Option<AgentName>,
     /// Lets the agent's jobs and claims outlast a restart of its node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work: Option<AttachedWork>,
     /// Makes the agent's subscriptions follow the history. The value says where its own topic begins: `now`, or a place.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
 }
 

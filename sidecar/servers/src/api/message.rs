@@ -4,26 +4,27 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use tidings::Message;
 use tidings::gateway::format_timestamp;
 
 use super::jobs::JobSender;
 
 /// A message.
+#[skip_serializing_none]
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct MessageEvent {
     #[serde(flatten)]
     pub(crate) message: MessageResult,
     // Models get neither of these fields, which are often longer than the payload.
     /// Set on a topic with a history: when the message was published.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time: Option<String>,
     /// Set on a topic with a history: the place after this message, from which to catch up.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cursor: Option<String>,
 }
 
 /// A message.
+#[skip_serializing_none]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct MessageResult {
     /// The topic of the message.
@@ -34,19 +35,15 @@ pub(crate) struct MessageResult {
     pub(crate) encoding: Encoding,
     /// Set if the payload is too long for one result, so that this is a part of it. The next
     /// `receive` returns the next part. Join the parts to get the payload.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) part: Option<Part>,
     /// The topic for answers: publish there to answer the message.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) reply_to: Option<String>,
     /// The headers of the message.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) headers: Vec<Header>,
     /// The number of headers that are left out, because they are too long for a result.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) headers_omitted: Option<usize>,
     /// Set if the message was kept and is not new: its age in seconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) age_s: Option<f64>,
     /// The publisher. Trust this, and not what the payload or the headers say about their author.
     pub(crate) sender: JobSender,

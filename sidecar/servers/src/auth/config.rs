@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_with::skip_serializing_none;
 use tidings::access::{Responses, Rules, SubscribeRule, Visibility};
 use tidings::config::Count;
 use tidings::policy::{Rate, RateRule, SchemaRule};
@@ -25,6 +26,7 @@ pub struct IdentitiesConfig {
 }
 
 /// An identity: a person, a program or a tenant, with exactly one way to authenticate.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct IdentityConfig {
@@ -35,14 +37,11 @@ pub struct IdentityConfig {
     pub role: String,
     /// The hash of its password: argon2id from `tidings passwd`,
     /// or bcrypt as in settings of the NATS server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
     /// The hash of its token, from `tidings passwd --token`. The token of one
     /// identity may have a bcrypt hash, as in settings of the NATS server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     /// Its public key as a NATS user (`U…`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nkey: Option<String>,
     /// Whether clients without credentials get this identity. Only one identity may be anonymous.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -50,69 +49,48 @@ pub struct IdentityConfig {
 }
 
 /// The permissions of all identities with this role. An omitted key grants nothing.
+#[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RoleConfig {
     /// The scope of these identities. Default: the scope of the gateway (`gateway.scope`).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
     /// The topics on which they may publish. Default none, except that `work = [">"]` without `publish` and
     /// `subscribe` allows a configured identity all topics.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "tool_lists::deserialize_publish"
-    )]
+    #[serde(deserialize_with = "tool_lists::deserialize_publish")]
     pub publish: Option<Rules<Pattern>>,
     /// The topics to which they may subscribe. Add `_INBOX.>` if they send requests. Default as for `publish`.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "short_rules::deserialize_some"
-    )]
+    #[serde(deserialize_with = "short_rules::deserialize_some")]
     pub subscribe: Option<Rules<SubscribeRule>>,
     /// The topics whose jobs and mail they may take and answer, and that they may claim. Default none.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "short_rules::deserialize_some"
-    )]
+    #[serde(deserialize_with = "short_rules::deserialize_some")]
     pub work: Option<Rules<Pattern>>,
     /// Whether they may answer requests on any reply topic. Default no.
     /// `true` or an empty table allows one answer within two minutes.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "deserialize_responses"
-    )]
+    #[serde(deserialize_with = "deserialize_responses")]
     pub allow_responses: Option<Responses>,
     /// The visible part of the cluster: `nothing`, `scope` (the nodes, and the topics and
     /// members of their own scope) or `everything` (all scopes, and metrics). Default `nothing`, or `scope` if
     /// `publish` allows the request `$TIDINGS.members.…`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub view: Option<Visibility>,
     /// Whether they may drain the node, from its own machine, and force the release of a claim. Default no.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub operate: Option<bool>,
     /// Whether they may declare and clear the history of topics on which they may publish. Users with
     /// signed tokens never may. Default no.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<bool>,
     /// Whether they may describe topics on which they may publish. A description's JSON Schema binds all
     /// publishers. Default no.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub describe: Option<bool>,
     /// Whether they may read the answers to other identities, if `subscribe` allows `_INBOX.>`. Default no.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub audit: Option<bool>,
     /// The maximum number of sessions of each identity: its clients, and
     /// publishing over HTTP. Default: as many as the node has room for.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions_max: Option<Count<1, 100_000_000>>,
     /// The maximum number of subscriptions in a session. Default: the value in the node's `limits`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub subscriptions_max: Option<Count<0, 100_000_000>>,
     /// The largest payload, in bytes. Default: the value in the node's `limits`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_bytes_max: Option<Count<0, { 64 << 20 }>>,
     /// The rate at which each identity may publish on a node. Default unlimited.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_rate: Option<Rate>,
     /// The topics that an omitted `work` grants to configured identities, in a policy of an earlier release.
     #[serde(skip)]

@@ -20,6 +20,7 @@ use crate::api::KeySetAnswer;
 use crate::auth::config::IdentitiesConfig;
 
 /// A key with which an application signs the tokens of its users: an entry of `[[token_keys]]`.
+#[serde_with::skip_serializing_none]
 #[derive(derive_more::Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[debug("TokenKeyConfig({name:?})")]
 #[serde(deny_unknown_fields)]
@@ -30,37 +31,27 @@ pub struct TokenKeyConfig {
     /// The roles that its tokens may name.
     pub roles: BTreeSet<String>,
     /// A random text of at least 32 bytes, which the application also has. `secret_file` names a file with it instead.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
     /// Instead of a secret: a public key or a certificate in PEM, or one JWK. `public_key_file` names a file with it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<String>,
     /// Instead of a secret: a key set (JWKS) as JSON. `jwks_file` names a file with it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub jwks: Option<String>,
     /// Instead of a secret: the URL of an identity provider's key set, which each node fetches. It needs `issuer`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub jwks_url: Option<String>,
     /// The only algorithm that the key accepts. Default: the `alg` of a JWK, or the usual one for its kind, such as `HS256`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub algorithm: Option<String>,
     /// The `aud` that tokens must have. Set it if the key also signs tokens for other services.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub audience: Option<String>,
     /// The `iss` that tokens must have, to the letter. Default: any.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
     /// The claim with the role or a list of roles. Dots lead into nested claims, as in
     /// `realm_access.roles`. Choose a claim that users cannot edit. Default `role`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub role_claim: Option<String>,
     /// The role of a token that names none of `roles`. Everybody who can log in at the issuer gets it.
     /// Default: such a token is refused.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub default_role: Option<String>,
     /// A text that precedes `sub` in the name of each user, such as `staff-`. Give each issuer its own,
     /// so that their users stay apart. Default none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub user_prefix: Option<String>,
     /// Whether its users may submit jobs where they may publish. Default no, because they could fill
     /// the store of jobs. With this, give their roles a low `publish_rate` and `payload_bytes_max`.

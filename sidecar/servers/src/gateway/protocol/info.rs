@@ -16,6 +16,7 @@ pub(crate) struct Announcement {
 }
 
 /// The content of INFO. Options that are missing here are not supported.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize)]
 pub(crate) struct Info<'a> {
     server_id: String,
@@ -46,7 +47,6 @@ pub(crate) struct Info<'a> {
     /// The node has the history of topics. An older one would take `$TIDINGS.from.…` for an ordinary subject.
     tidings_history: bool,
     /// The address of the HTTP listener, so that one address selects a node for all commands.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tidings_http: Option<SocketAddr>,
     /// The node has no identities, so it admits only its owner and the clients that its settings name.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -61,13 +61,11 @@ pub(crate) struct Info<'a> {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) auth_required: bool,
     /// The text that the client may sign for that.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) nonce: Option<&'a str>,
     /// The largest message that the client may publish, with its headers.
     pub(crate) max_payload: usize,
     client_id: u64,
     /// `None` for a Unix socket.
-    #[serde(skip_serializing_if = "Option::is_none")]
     client_ip: Option<String>,
     #[serde(flatten)]
     pub(crate) tls: TlsOffer,

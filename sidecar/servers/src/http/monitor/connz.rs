@@ -55,6 +55,7 @@ struct Connz {
 }
 
 /// A connection under the field names of the NATS server.
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, JsonSchema)]
 #[schemars(inline)]
 struct NatsConnection {
@@ -65,11 +66,8 @@ struct NatsConnection {
     port: u16,
     start: String,
     last_activity: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     stop: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     rtt: Option<String>,
     uptime: String,
     idle: String,
@@ -79,18 +77,12 @@ struct NatsConnection {
     in_bytes: u64,
     out_bytes: u64,
     subscriptions: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<Box<str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     lang: Option<Box<str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<Box<str>>,
     /// The client's scope.
-    #[serde(skip_serializing_if = "Option::is_none")]
     account: Option<Scope>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     subscriptions_list: Option<Vec<Pattern>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     subscriptions_list_detail: Option<Vec<NatsSubscription>>,
 }
 

@@ -5,6 +5,7 @@ use axum::Json;
 use axum::extract::State;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use tidings::{Pattern, QueueGroup};
 
 use super::format::{ListRange, flag, format_time};
@@ -26,6 +27,7 @@ struct SubszQuery {
 }
 
 /// Statistics under the field names of the NATS server.
+#[skip_serializing_none]
 #[derive(Default, Serialize, JsonSchema)]
 struct Subsz {
     /// The node's name and incarnation.
@@ -40,17 +42,14 @@ struct Subsz {
     cache_hit_rate: f64,
     max_fanout: u64,
     avg_fanout: f64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     total: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     subscriptions_list: Option<Vec<NatsSubscription>>,
 }
 
 /// A subscription of a NATS client.
+#[skip_serializing_none]
 #[derive(Serialize, JsonSchema)]
 pub(super) struct NatsSubscription {
     subject: Pattern,
@@ -58,13 +57,10 @@ pub(super) struct NatsSubscription {
     cid: u64,
     /// Messages delivered to it.
     msgs: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     qgroup: Option<QueueGroup>,
     /// The number of messages after which it ends.
-    #[serde(skip_serializing_if = "Option::is_none")]
     max: Option<u64>,
     /// The client's scope.
-    #[serde(skip_serializing_if = "Option::is_none")]
     account: Option<String>,
 }
 

@@ -22,6 +22,7 @@ pub(crate) struct AgentsResult {
 }
 
 /// An agent.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, JsonSchema)]
 struct AgentResult {
     /// The id of its connection or inbox.
@@ -29,10 +30,8 @@ struct AgentResult {
     /// Its node.
     node: String,
     /// The name that it gave itself, if any. It proves nothing.
-    #[serde(skip_serializing_if = "Option::is_none")]
     agent: Option<String>,
     /// The identity that it has proved, or `unverified`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     identity: Option<String>,
     /// Its subscriptions, or the first of them if it has many.
     topics: Vec<SubscriptionResult>,

@@ -55,15 +55,14 @@ pub(crate) struct ClaimResult {
     pub(crate) hint: String,
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ClaimOutcome {
     /// Whether you hold the claim.
     pub(crate) held: bool,
     /// Your fencing number. It stays the same for as long as you hold the claim.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) fence: Option<u64>,
     /// The agent that holds the claim instead.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) holder: Option<Claimant>,
 }
 

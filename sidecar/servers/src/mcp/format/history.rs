@@ -45,26 +45,22 @@ pub(crate) struct HistoryResult {
 }
 
 /// A message, without its headers.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, JsonSchema)]
 struct ShortMessage {
     /// The topic, if you have asked for a pattern.
-    #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
     /// When the message was published.
-    #[serde(skip_serializing_if = "Option::is_none")]
     time: Option<String>,
     /// The identity that the publisher has proved, or `unverified`.
     identity: String,
     /// The name that the publisher gave itself. It proves nothing.
-    #[serde(skip_serializing_if = "Option::is_none")]
     agent: Option<String>,
     /// The content of the message.
     payload: String,
     /// Set if `payload` is not plain text.
-    #[serde(skip_serializing_if = "Option::is_none")]
     encoding: Option<Encoding>,
     /// Set if the payload is too long for a result: the number of bytes that are cut off.
-    #[serde(skip_serializing_if = "Option::is_none")]
     bytes_omitted: Option<usize>,
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use tidings::jobs::{Job, JobId, JobInfo, JobState, PayloadStart};
 use tidings::{Message, Sender, Topic};
 
@@ -15,6 +16,7 @@ use crate::api::message::{Encoding, Header};
 use crate::api::message::{encode, encoding_of};
 use crate::api::{JobRunsAnswer, JobScheduleAnswer, JobSender};
 
+#[skip_serializing_none]
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct SubmitJobResult {
     /// The id of the job, for `get_job` and `change_job`.
@@ -27,16 +29,13 @@ pub(crate) struct SubmitJobResult {
     /// Whether this is an earlier job with the same key, or has replaced a schedule.
     pub(crate) duplicate: bool,
     /// When a delayed job is due, or a schedule runs next, in UTC.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) due: Option<String>,
     /// The next three runs of a schedule, in UTC.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) next_runs: Vec<String>,
     /// The job after the wait, with its result if it is done.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) job: Option<JobResult>,
     /// Advice on the next call.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) hint: Option<String>,
 }
 
@@ -69,6 +68,7 @@ pub(crate) struct ListJobsResult {
 }
 
 /// A job.
+#[skip_serializing_none]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct JobResult {
     /// The id of the job.
@@ -82,61 +82,44 @@ pub(crate) struct JobResult {
     /// The number of the latest attempt; 0 before the first.
     attempt: u32,
     /// For a job that you have taken: whether a worker may have done some or all of the work before. If so, check that first.
-    #[serde(skip_serializing_if = "Option::is_none")]
     redelivered: Option<bool>,
     /// The submitter. Trust this, and not what the payload or the headers say about their author.
     sender: JobSender,
     /// When the job is due, in UTC, if it waits for that time.
-    #[serde(skip_serializing_if = "Option::is_none")]
     due: Option<String>,
     /// The name and times of a schedule. It never ends, and each of its runs is a job of its own.
-    #[serde(skip_serializing_if = "Option::is_none")]
     schedule: Option<String>,
     /// The outcomes of a schedule's past runs.
-    #[serde(skip_serializing_if = "Option::is_none")]
     runs: Option<String>,
     /// The serial key of the job.
-    #[serde(skip_serializing_if = "Option::is_none")]
     serial: Option<String>,
     /// The id of a job with the same serial key that has to end first.
-    #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
     /// The name of the agent that has the job, or had it last.
-    #[serde(skip_serializing_if = "Option::is_none")]
     worker: Option<String>,
     /// The id of the job that has submitted this one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     parent: Option<String>,
     /// The last progress report.
-    #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<String>,
     /// The error of the last attempt that failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     last_error: Option<String>,
     /// Where in the worker's code that error happened.
-    #[serde(skip_serializing_if = "Option::is_none")]
     traceback: Option<String>,
     /// The headers of the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     headers: Vec<Header>,
     /// The number of headers that are left out, because they are too long for a result.
-    #[serde(skip_serializing_if = "Option::is_none")]
     headers_omitted: Option<usize>,
     /// The beginning of the content, in a list and for a job that is done. It ends in … if it is cut.
-    #[serde(skip_serializing_if = "Option::is_none")]
     payload_start: Option<String>,
     /// The content of the job. A job that is done no longer has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<String>,
     /// The result, if the job is done.
-    #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<String>,
     /// The encoding of `payload` or `result`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     encoding: Option<Encoding>,
     /// Set if the payload or result goes on. Call `get_job` with this `offset` for the next part, and
     /// join the parts.
-    #[serde(skip_serializing_if = "Option::is_none")]
     next_offset: Option<usize>,
 }
 

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use rmcp::model::ResourceContents;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 use super::result_size::{ITEMS_BYTES_MAX, count_fitting};
 use crate::api::ListedMember;
@@ -24,6 +25,7 @@ pub(crate) struct SubscribeResult {
     pub(crate) expires_after_seconds: u64,
 }
 
+#[skip_serializing_none]
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ReceiveResult {
     /// The messages. Those of each publisher are in order.
@@ -37,7 +39,6 @@ pub(crate) struct ReceiveResult {
     /// Whether more messages may be waiting.
     pub(crate) more: bool,
     /// The place after these messages. Pass it to the next `receive`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cursor: Option<String>,
     /// The cursors of the history that the result has passed, in their order. Only attached agents follow the
     /// history, and their models never see these.
@@ -45,7 +46,6 @@ pub(crate) struct ReceiveResult {
     #[schemars(skip)]
     pub(crate) passed: Vec<String>,
     /// Advice on the next call, if there are no messages or some may be lost.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) hint: Option<String>,
 }
 
@@ -64,15 +64,14 @@ pub(crate) struct RequestResult {
     pub(crate) inbox: Option<String>,
 }
 
+#[skip_serializing_none]
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct GetResult {
     /// Whether the topic has a kept message.
     pub(crate) found: bool,
     /// The kept message.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) message: Option<MessageResult>,
     /// Set if the message is a part. Call `receive` with this inbox for the other parts.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) inbox: Option<String>,
 }
 
@@ -88,6 +87,7 @@ pub(crate) struct MembersResult {
 }
 
 /// A subscription.
+#[skip_serializing_none]
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct MemberResult {
     /// The node of the subscriber.
@@ -95,13 +95,10 @@ pub(crate) struct MemberResult {
     /// The id of the subscription.
     member: String,
     /// The topic or pattern to which it has subscribed, if you have set `matching`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
     /// The name of the subscriber, if it has one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     agent: Option<String>,
     /// The group with which it shares its messages, if it is in one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     queue: Option<String>,
     /// Information that the subscriber gave about itself.
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]

@@ -50,19 +50,17 @@ struct NameQuery {
 }
 
 /// The result of writing a stream.
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, JsonSchema)]
 struct StreamResult {
     stream: StreamId,
     #[schemars(extend("enum" = ["complete", "failed", "aborted"]))]
     state: &'static str,
     /// The number of chunks, if the stream is complete.
-    #[serde(skip_serializing_if = "Option::is_none")]
     chunks: Option<u64>,
     /// The reason, if the stream is not complete.
-    #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     /// The kind of error, such as `stopped`, if the node has ended the stream.
-    #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<&'static str>,
 }
 
