@@ -8,6 +8,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use percent_encoding::percent_decode_str;
+use strum::IntoStaticStr;
 
 /// The forms of an address that a place accepts, and the defaults for missing parts.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +26,8 @@ pub struct AddressRules {
 }
 
 /// The scheme of a URL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Scheme {
     /// `nats://`
     Nats,
@@ -185,13 +187,7 @@ impl fmt::Display for Address {
 impl Scheme {
     /// Returns the scheme in lower case, without `://`.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Nats => "nats",
-            Self::Tls => "tls",
-            Self::Http => "http",
-            Self::Https => "https",
-            Self::Ws => "ws",
-        }
+        self.into()
     }
 
     /// Whether the scheme asks for TLS.

@@ -1,14 +1,15 @@
 use std::fmt;
 
 use derive_more::Display;
-use strum::VariantArray;
+use strum::{VariantArray, VariantNames};
 
 /// A fault in a gossip message from a peer.
 ///
 /// For [`Itself`](Self::Itself), [`Room`](Self::Room), [`Certificate`](Self::Certificate) and
 /// [`Pace`](Self::Pace), the node skips a part of the message and accepts the rest. Any other fault
 /// rejects the whole message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray, Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray, Display, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 #[display("{}", self.name())]
 #[non_exhaustive]
 pub enum Fault {
@@ -46,25 +47,11 @@ pub struct Faults([u64; Fault::ALL.len()]);
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 13] = *Self::VARIANTS.as_array().unwrap();
+    pub const ALL: [Self; 13] = *<Self as VariantArray>::VARIANTS.as_array().unwrap();
 
     /// Returns the name that metrics use.
     pub const fn name(self) -> &'static str {
-        match self {
-            Self::Format => "format",
-            Self::Size => "size",
-            Self::Cluster => "cluster",
-            Self::Node => "node",
-            Self::Key => "key",
-            Self::Version => "version",
-            Self::Deletion => "deletion",
-            Self::Seal => "seal",
-            Self::Beat => "beat",
-            Self::Itself => "itself",
-            Self::Room => "room",
-            Self::Certificate => "certificate",
-            Self::Pace => "pace",
-        }
+        <Self as VariantNames>::VARIANTS[self as usize]
     }
 }
 

@@ -1,13 +1,14 @@
 //! Remembers and logs the limits that have kept subscriptions or nodes out of a view.
 
 use derive_more::Display;
-use strum::VariantArray;
+use strum::{VariantArray, VariantNames};
 use tidings_bounds::RecentCases;
 use tidings_identity::NodeId;
 use tracing::warn;
 
 /// A limit of membership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, VariantArray, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum Limit {
     /// The size of a node's own memberships.
@@ -40,16 +41,11 @@ pub(crate) struct ReachedLimits(RecentCases<(Limit, bool), ReachedLimit>);
 
 impl Limit {
     /// All limits.
-    pub const ALL: [Self; 4] = *Self::VARIANTS.as_array().unwrap();
+    pub const ALL: [Self; 4] = *<Self as VariantArray>::VARIANTS.as_array().unwrap();
 
     /// Returns the name that metrics use.
     pub const fn name(self) -> &'static str {
-        match self {
-            Self::Memberships => "memberships",
-            Self::PeerMemberships => "peer_memberships",
-            Self::Checkpoint => "checkpoint",
-            Self::GossipStates => "gossip_states",
-        }
+        <Self as VariantNames>::VARIANTS[self as usize]
     }
 }
 

@@ -1,9 +1,10 @@
 //! The limited resources of a node. The feature that limits one also explains its shortage.
 
-use strum::VariantArray;
+use strum::{VariantArray, VariantNames};
 
 /// A limited resource that a node holds on behalf of its clients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, VariantArray, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum Resource {
     /// The bytes in mailboxes, in the buffers of clients and on the way to peers.
@@ -48,31 +49,11 @@ pub enum Resource {
 
 impl Resource {
     /// All resources.
-    pub const ALL: &[Self] = Self::VARIANTS;
+    pub const ALL: &[Self] = <Self as VariantArray>::VARIANTS;
 
     /// Returns the name that metrics use.
     pub const fn name(self) -> &'static str {
-        match self {
-            Self::WaitingBytes => "waiting_bytes",
-            Self::Sessions => "sessions",
-            Self::Connections => "connections",
-            Self::Memberships => "memberships",
-            Self::Claims => "claims",
-            Self::AssuredMessages => "assured_messages",
-            Self::KeptMessages => "kept_messages",
-            Self::KeptBytes => "kept_bytes",
-            Self::Streams => "streams",
-            Self::StreamNames => "stream_names",
-            Self::Reads => "reads",
-            Self::RemoteReads => "remote_reads",
-            Self::Workers => "workers",
-            Self::Submissions => "submissions",
-            Self::Jobs => "jobs",
-            Self::JobBytes => "job_bytes",
-            Self::SerialKeys => "serial_keys",
-            Self::LongRequests => "long_requests",
-            Self::Inboxes => "inboxes",
-        }
+        <Self as VariantNames>::VARIANTS[self as usize]
     }
 
     /// Adds the words for a shortage: the things for which there was no room, and what an operator can do.

@@ -1,5 +1,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 use tidings::view::{Event, Incarnation, NodeRun, NodeSummary};
 use tidings::{MemberId, NodeId, Pattern, Scope};
 
@@ -10,7 +11,8 @@ use super::topics::MemberAnswer;
 ///
 /// For server-sent events, the JSON is the event's data,
 /// and its field `event` is also the event's name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 #[serde(tag = "event", rename_all = "kebab-case")]
 #[schemars(rename = "WatchEvent")]
 pub enum WatchAnswer {
@@ -159,15 +161,7 @@ impl WatchAnswer {
 
     /// Returns the name of the server-sent event.
     pub fn name(&self) -> &'static str {
-        match self {
-            Self::Snapshot { .. } => "snapshot",
-            Self::NodeUp(_) => "node-up",
-            Self::NodeDown { .. } => "node-down",
-            Self::Joined(_) => "joined",
-            Self::Updated(_) => "updated",
-            Self::Left { .. } => "left",
-            Self::Gap { .. } => "gap",
-        }
+        self.into()
     }
 }
 
