@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
@@ -27,10 +28,12 @@ pub struct Checkup {
 }
 
 /// The results for one peer. Those that need its answer are missing if it is too old or too busy.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct PeerCheckup {
     /// The peer's name.
+    #[serde(rename = "node")]
     pub peer: NodeId,
     /// The largest UDP payload that is known to reach the peer.
     pub packet_bytes_max: u16,

@@ -72,27 +72,33 @@ pub enum ViewComparison {
     NoAnswer,
 }
 
-/// A node on which two views differ.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A node whose members two other nodes see differently.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct Difference {
-    /// The node.
+    /// The node whose members differ.
     pub node: NodeId,
-    /// Its state in the view of this node; none if this node considers it gone.
+    /// The view of the answering node, or `None` if it considers that node gone.
     pub here: Option<ObservedState>,
-    /// Its state in the view of the other node; none if the other node considers it gone.
+    /// The view of the other node, or `None` if it considers that node gone.
     pub there: Option<ObservedState>,
 }
 
-/// The observed state of a topic on a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// One node's view of the topic's members on another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemars", schemars(rename = "ObservedMembers"))]
 pub struct ObservedState {
-    /// The incarnation of the node.
+    /// The incarnation of the node with the members.
     pub incarnation: Incarnation,
-    /// The [version](ExplainedNode::version) of its state; none if the node reports on itself.
+    /// The version of that node's gossip state that the
+    /// view is based on. `None` in a node's view of itself.
     pub version: Option<u64>,
-    /// The number of its members. The members may differ even if their numbers are equal.
+    /// The number of members.
+    ///
+    /// The members may differ even if their numbers are equal.
     pub members: usize,
 }
 

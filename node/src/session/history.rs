@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Pattern};
 use tokio::time::timeout;
@@ -24,11 +25,14 @@ use crate::features::operations::{CHANGE_HISTORY, READ_HISTORY};
 #[derive(Debug, Clone)]
 pub struct History(Arc<SessionState>);
 
-/// The result of a change of the history's settings.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The result of a change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub struct HistoryChange {
-    /// Whether the pattern had a rule before. Always true for a clearing.
+    /// Whether the pattern had a rule before.
+    ///
+    /// Always true for a clearing.
     pub had_rule: bool,
     /// The live nodes that have not confirmed the change within 5 s. They get it as soon as they can be reached.
     pub unconfirmed: Vec<NodeId>,

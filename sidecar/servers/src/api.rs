@@ -24,14 +24,12 @@ pub use agents::{AgentAnswer, AgentPageAnswer};
 pub(crate) use checkup::jobs_lacking_copies;
 pub use checkup::{
     AuthorityAnswer, CertificateAnswer, CheckupAnswer, KeySetAnswer, LimitAnswer, PauseAnswer,
-    PeerCheckupAnswer, RenewalAnswer, WaitingClaimAnswer,
+    RenewalAnswer, WaitingClaimAnswer,
 };
 pub use claims::{ClaimEnd, ClaimNotice};
 pub use drain::{DrainJobs, DrainProgress, DrainStreams};
-pub use explain::{
-    DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
-};
-pub use history::{HistoryChangeAnswer, HistoryRuleAnswer, HistoryRulesAnswer};
+pub use explain::{ExplainAnswer, NodeExplanation, PeerView, ViewComparison};
+pub use history::{HistoryRuleAnswer, HistoryRulesAnswer};
 pub use jobs::{
     ChangedSchedule, JobAnswer, JobBytes, JobChangesAnswer, JobErrorAnswer, JobPageAnswer,
     JobReceiptAnswer, JobRunsAnswer, JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
@@ -41,7 +39,7 @@ pub use mcp_agent::{
 };
 pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer, remaining_peers};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
-pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
+pub use publish::AssuredAnswer;
 pub use revocations::RevocationAnswer;
 pub use topics::{DescribeRequest, ListedMember, MemberAnswer, TopicAnswer, TopicDescription};
 pub use watch::{LiveNode, MembershipAnswer, WatchAnswer};

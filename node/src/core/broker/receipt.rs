@@ -1,22 +1,29 @@
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::core::flow::full_queues::BlockingQueue;
 
-/// The number of mailboxes and links that took a message. This does not say that
-/// anybody has received it yet.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// The immediate result of publishing a message, on the node that took it.
+///
+/// It does not say that anybody has received the message yet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub struct Receipt {
-    /// Subscriptions on this node whose mailbox took the message.
+    /// The number of subscriptions on this node that took the message.
     pub local: usize,
-    /// Other live nodes whose link took the message.
+    /// The number of other live nodes to which it was handed.
     pub nodes: usize,
-    /// Other nodes that are down, and for which the message is held. Each gets it if it returns
-    /// within its [hold](crate::config::LinksConfig::hold).
+    /// The number of nodes that are down, and that get it if they return within the [hold](crate::config::LinksConfig::hold).
+    #[serde(default)]
     pub held: usize,
-    /// Subscriptions on this node, and other nodes, for which the message was dropped
-    /// because there was no room. They are counted in [`Stats`](crate::monitoring::Stats).
+    /// The number of subscriptions on this node, and of other
+    /// nodes, for which it was dropped because a queue was full.
+    ///
+    /// They are counted in [`Stats`](crate::monitoring::Stats).
     pub dropped: usize,
+    #[serde(skip)]
     pub(crate) must_wait: bool,
 }
 

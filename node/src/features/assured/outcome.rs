@@ -59,17 +59,21 @@ pub enum Outcome {
     TimedOut,
 }
 
-/// The outcome of an assured message for one member, with the names of the member.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The outcome of an assured message for one member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct MemberOutcome {
-    /// The node of the member.
+    /// The member's node.
     pub node: NodeId,
-    /// The membership.
+    /// The member's id.
     pub member: MemberId,
-    /// The name that the agent gave itself, if any.
+    /// The name that its agent gave itself, if any.
     pub agent: Option<AgentName>,
-    /// The outcome.
+    /// `taken`: the message is in the member's mailbox. `acknowledged`: the subscriber confirmed it.
+    /// `refused`: the mailbox was full, or the subscriber may not receive this topic. `left`: the member
+    /// had unsubscribed. `died`: its session ended first. `node-lost`: its node left or went down.
+    /// `timed-out`: nothing was known in time. After the last two, the member may still have the message.
     pub outcome: Outcome,
 }
 

@@ -1,11 +1,9 @@
-use std::net::SocketAddr;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::claims::ClaimWait;
 use tidings::config::{Net, SystemNet};
 use tidings::identity::Validity;
-use tidings::monitoring::{OpenPorts, PeerCheckup, Reachability, ReachedLimit};
+use tidings::monitoring::{PeerCheckup, Reachability, ReachedLimit};
 use tidings::{Node, NodeId, Scope, Topic};
 
 use super::nodes::NodeAnswer;
@@ -48,7 +46,7 @@ pub struct CheckupAnswer {
     #[serialize_always]
     pub socket_buffer_bytes: Option<usize>,
     /// One entry for each link. Results that need an answer are null if the peer is too old or too busy.
-    pub peers: Vec<PeerCheckupAnswer>,
+    pub peers: Vec<PeerCheckup>,
     /// Whether it reaches its seeds and lost peers.
     #[serde(default)]
     pub reachability: Reachability,
@@ -186,23 +184,6 @@ pub struct AuthorityAnswer {
     pub rotating: bool,
 }
 
-/// The results for one peer. The fields are those of [`PeerCheckup`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-#[schemars(inline)]
-pub struct PeerCheckupAnswer {
-    /// The peer's name.
-    pub node: NodeId,
-    /// The largest UDP payload that is known to reach the peer.
-    pub packet_bytes_max: u16,
-    /// The address from which the peer gets the tested node's packets.
-    pub seen_as: Option<SocketAddr>,
-    /// How many milliseconds the peer's clock is at least ahead.
-    pub clock_ahead_ms: Option<i64>,
-    /// Whether the peer reaches the tested node's advertised address.
-    pub open_ports: Option<OpenPorts>,
-}
-
 impl CheckupAnswer {
     /// Tests this node. The fields that only its sidecar knows, such as `renewal` and `authority`, are empty.
     pub async fn of(node: &Node) -> Self {
@@ -227,7 +208,7 @@ impl CheckupAnswer {
             udp_off: checkup.is_some_and(|checkup| checkup.is_udp_off),
             listens_on_tcp: checkup.is_some_and(|checkup| checkup.listens_on_tcp),
             socket_buffer_bytes: checkup.and_then(|checkup| checkup.socket_buffer_bytes),
-            peers: peers.map(Into::into).collect(),
+            peers: peers.cloned().collect(),
             jobs_lacking_copies: jobs_lacking_copies(node),
             reached_limits: LimitAnswer::all(node),
             waiting_claims: waiting
@@ -281,18 +262,6 @@ impl LimitAnswer {
                 identity: None,
             });
         of_membership.chain(of_accounts).collect()
-    }
-}
-
-impl From<&PeerCheckup> for PeerCheckupAnswer {
-    fn from(peer: &PeerCheckup) -> Self {
-        Self {
-            node: peer.peer.clone(),
-            packet_bytes_max: peer.packet_bytes_max,
-            seen_as: peer.seen_as,
-            clock_ahead_ms: peer.clock_ahead_ms,
-            open_ports: peer.open_ports,
-        }
     }
 }
 

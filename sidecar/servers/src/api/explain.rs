@@ -2,9 +2,7 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::view::{
-    Difference, ExplainedNode, Explanation, Incarnation, ObservedState, OtherView,
-};
+use tidings::view::{Difference, ExplainedNode, Explanation, Incarnation, OtherView};
 use tidings::{NodeId, Pattern, Scope};
 
 use super::nodes::LinkAnswer;
@@ -65,7 +63,7 @@ pub struct PeerView {
     pub says: ViewComparison,
     /// The nodes on which the two views differ.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub differences: Vec<DifferenceAnswer>,
+    pub differences: Vec<Difference>,
 }
 
 /// The result of comparing two nodes' views of a topic.
@@ -81,30 +79,6 @@ pub enum ViewComparison {
     NoLink,
     /// The other node did not answer in time, or does not support the question.
     NoAnswer,
-}
-
-/// A node whose members two other nodes see differently.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
-pub struct DifferenceAnswer {
-    /// The node whose members differ.
-    pub node: NodeId,
-    /// The view of the answering node, or `None` if it considers that node gone.
-    pub here: Option<ObservedMembers>,
-    /// The view of the other node, or `None` if it considers that node gone.
-    pub there: Option<ObservedMembers>,
-}
-
-/// One node's view of the topic's members on another node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ObservedMembers {
-    /// The incarnation of the node with the members.
-    pub incarnation: Incarnation,
-    /// The version of that node's gossip state that the
-    /// view is based on. `None` in a node's view of itself.
-    pub version: Option<u64>,
-    /// The number of members.
-    pub members: usize,
 }
 
 impl ExplainAnswer {
@@ -157,22 +131,7 @@ impl From<OtherView> for PeerView {
             node: other.run.node,
             incarnation: other.run.incarnation,
             says,
-            differences: differences.into_iter().map(Into::into).collect(),
-        }
-    }
-}
-
-impl From<Difference> for DifferenceAnswer {
-    fn from(difference: Difference) -> Self {
-        let observed = |seen: ObservedState| ObservedMembers {
-            incarnation: seen.incarnation,
-            version: seen.version,
-            members: seen.members,
-        };
-        Self {
-            node: difference.node,
-            here: difference.here.map(observed),
-            there: difference.there.map(observed),
+            differences,
         }
     }
 }

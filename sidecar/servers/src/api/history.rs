@@ -1,9 +1,9 @@
-//! The rules for the history of topics, and the results of changing them.
+//! The rules for the history of topics.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::history::{HistoryChange, Rule};
-use tidings::{NodeId, Pattern};
+use tidings::Pattern;
+use tidings::history::Rule;
 
 /// The rules of a scope, sorted by their patterns.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -25,16 +25,6 @@ pub struct HistoryRuleAnswer {
     pub time_s: u64,
 }
 
-/// The result of a change.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "HistoryChange")]
-pub struct HistoryChangeAnswer {
-    /// Whether the pattern had a rule before.
-    pub had_rule: bool,
-    /// The live nodes that have not confirmed the change within 5 s. They get it as soon as they can be reached.
-    pub unconfirmed: Vec<NodeId>,
-}
-
 impl From<Vec<Rule>> for HistoryRulesAnswer {
     fn from(rules: Vec<Rule>) -> Self {
         let rules = rules.into_iter().map(|rule| HistoryRuleAnswer {
@@ -44,15 +34,6 @@ impl From<Vec<Rule>> for HistoryRulesAnswer {
         });
         Self {
             rules: rules.collect(),
-        }
-    }
-}
-
-impl From<HistoryChange> for HistoryChangeAnswer {
-    fn from(change: HistoryChange) -> Self {
-        Self {
-            had_rule: change.had_rule,
-            unconfirmed: change.unconfirmed,
         }
     }
 }

@@ -1,23 +1,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::assured::{Outcome, Outcomes, WaitFor};
-use tidings::{AgentName, MemberId, NodeId, Receipt};
-
-/// The immediate result of publishing a message, on the node that took it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Receipt")]
-pub struct ReceiptAnswer {
-    /// The number of subscriptions on this node that took the message.
-    pub local: usize,
-    /// The number of other live nodes to which it was handed.
-    pub nodes: usize,
-    /// The number of nodes that are down, and that get it if they return within the hold.
-    #[serde(default)]
-    pub held: usize,
-    /// The number of subscriptions on this node, and of other
-    /// nodes, for which it was dropped because a queue was full.
-    pub dropped: usize,
-}
+use tidings::assured::{MemberOutcome, Outcomes, WaitFor};
 
 /// The result of publishing an assured message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,52 +21,17 @@ pub struct AssuredAnswer {
     /// member's mailbox. `acknowledged`: the subscriber has confirmed it.
     pub wait_for: WaitFor,
     /// The outcome for each member.
-    pub members: Vec<OutcomeAnswer>,
-}
-
-/// The outcome of an assured message for one member.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
-pub struct OutcomeAnswer {
-    /// The member's node.
-    pub node: NodeId,
-    /// The member's id.
-    pub member: MemberId,
-    /// The name that its agent gave itself, if any.
-    pub agent: Option<AgentName>,
-    /// `taken`: the message is in the member's mailbox. `acknowledged`: the subscriber confirmed it.
-    /// `refused`: the mailbox was full, or the subscriber may not receive this topic. `left`: the member
-    /// had unsubscribed. `died`: its session ended first. `node-lost`: its node left or went down.
-    /// `timed-out`: nothing was known in time. After the last two, the member may still have the message.
-    pub outcome: Outcome,
-}
-
-impl From<Receipt> for ReceiptAnswer {
-    fn from(receipt: Receipt) -> Self {
-        Self {
-            local: receipt.local,
-            nodes: receipt.nodes,
-            held: receipt.held,
-            dropped: receipt.dropped,
-        }
-    }
+    pub members: Vec<MemberOutcome>,
 }
 
 impl From<Outcomes> for AssuredAnswer {
     fn from(outcomes: Outcomes) -> Self {
-        let complete = outcomes.is_complete();
-        let members = outcomes.members.into_iter().map(|member| OutcomeAnswer {
-            node: member.node,
-            member: member.member,
-            agent: member.agent,
-            outcome: member.outcome,
-        });
         Self {
-            complete,
+            complete: outcomes.is_complete(),
             copies: outcomes.copies.map(|copies| copies.nodes),
             copies_on_disk: outcomes.copies.map(|copies| copies.on_disk),
             wait_for: outcomes.wait_for,
-            members: members.collect(),
+            members: outcomes.members,
         }
     }
 }

@@ -42,7 +42,6 @@ use super::protocol::output::Output;
 use super::protocol::refusal::Refusal;
 use super::protocol::repeats::Repeats;
 use super::protocol::reply;
-use crate::api::ReceiptAnswer;
 use crate::auth::Login;
 use crate::message_options::assured_options::ASSURED_HEADER;
 use crate::message_options::audience;
@@ -87,7 +86,7 @@ pub(super) struct Client {
     /// Whether the next operation is a renewal that has already waited for its key.
     has_sought_key: bool,
     /// The sum of the receipts that the client has asked for, and has not been sent yet.
-    receipts: Option<Box<ReceiptAnswer>>,
+    receipts: Option<Box<Receipt>>,
     /// Whether a message was not published because the session had already ended. No receipt or
     /// PONG may be sent afterwards, because it would confirm that message.
     has_unpublished: bool,
@@ -396,8 +395,7 @@ impl Client {
                 *repeated = count;
                 self.has_backpressure |= receipt.must_wait();
                 if self.options.tidings_receipts || self.receipts.is_some() {
-                    let none = || Box::new(Receipt::default().into());
-                    let sum = self.receipts.get_or_insert_with(none);
+                    let sum = self.receipts.get_or_insert_default();
                     sum.local += receipt.local;
                     sum.nodes += receipt.nodes;
                     sum.held += receipt.held;

@@ -18,6 +18,7 @@ mod tool_schema;
 use std::sync::LazyLock;
 
 use rmcp::model::{JsonObject, Tool};
+use tidings::Receipt;
 
 use self::tool_schema::{acts, looks, tool};
 use super::format::arguments::{
@@ -33,7 +34,6 @@ use super::format::job_results::{JobResult, ReportJobResult, SubmitJobResult, Ta
 use super::format::results::{
     GetResult, ReceiveResult, RequestResult, SubscribeResult, UnsubscribeResult,
 };
-use crate::api::ReceiptAnswer;
 
 /// Tells models how to use the tools together.
 pub(super) const INSTRUCTIONS: &str = "Agents in a cluster send each other messages on topics, without a broker. \
@@ -56,7 +56,7 @@ pub fn convert_arguments(name: &str, is_attached: bool, given: &mut JsonObject) 
 /// The list of tools, which never changes.
 pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
     let messages = [
-        tool::<PublishArguments, ReceiptAnswer>(
+        tool::<PublishArguments, Receipt>(
             "publish",
             "Publish a message",
             "Publishes a message on a topic. All present subscribers in the cluster get it.",

@@ -10,8 +10,8 @@ use super::cluster::{PageItems, page_items};
 use super::context::{Context, OperationError};
 use super::definition::{Definition, Effort, Request};
 use super::payload;
+use crate::api::HistoryRulesAnswer;
 use crate::api::message::MessageEvent;
-use crate::api::{HistoryChangeAnswer, HistoryRulesAnswer};
 use crate::interface::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
@@ -167,7 +167,7 @@ struct KeepHistory {
 
 impl Request for KeepHistory {
     type Output = HistoryChange;
-    type Answer = HistoryChangeAnswer;
+    type Answer = HistoryChange;
 
     async fn run(self, context: &Context) -> Result<HistoryChange, OperationError> {
         let mut retention = Retention::default();
@@ -192,7 +192,7 @@ struct DropRule {
 
 impl Request for DropRule {
     type Output = HistoryChange;
-    type Answer = HistoryChangeAnswer;
+    type Answer = HistoryChange;
 
     async fn run(self, context: &Context) -> Result<HistoryChange, OperationError> {
         Ok(context.history(self.scope)?.drop_rule(&self.topic).await?)
@@ -211,7 +211,7 @@ struct ClearHistory {
 
 impl Request for ClearHistory {
     type Output = HistoryChange;
-    type Answer = HistoryChangeAnswer;
+    type Answer = HistoryChange;
 
     async fn run(self, context: &Context) -> Result<HistoryChange, OperationError> {
         Ok(context.history(self.scope)?.clear(&self.topic).await?)

@@ -11,8 +11,8 @@ use bytes::BytesMut;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidings::{Message, Pattern, QueueGroup, Topic};
-use tidings_servers::api::{ErrorAnswer, ReceiptAnswer};
+use tidings::{Message, Pattern, QueueGroup, Receipt, Topic};
+use tidings_servers::api::ErrorAnswer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -55,7 +55,7 @@ pub(crate) struct Client {
     pub(crate) runs_serial_jobs: bool,
     /// Messages that arrived while the client waited for an answer of the node.
     pub(crate) early: VecDeque<Message>,
-    receipt: Option<ReceiptAnswer>,
+    receipt: Option<Receipt>,
     /// Whether the client has sent no credentials.
     pub(super) lacks_credentials: bool,
     /// Whether the client has sent a resume key to a node that understands it.
@@ -341,7 +341,7 @@ impl Client {
 
     /// Returns the sum of the receipts for the messages between the
     /// last two [flushes](Self::flush).
-    pub(crate) fn take_receipt(&mut self) -> Option<ReceiptAnswer> {
+    pub(crate) fn take_receipt(&mut self) -> Option<Receipt> {
         self.receipt.take()
     }
 

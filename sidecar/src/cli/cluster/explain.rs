@@ -2,9 +2,8 @@ use clap::Args;
 use reqwest::Method;
 use tidings::Scope;
 use tidings::config::Time;
-use tidings_servers::api::{
-    DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
-};
+use tidings::view::{Difference, ObservedState};
+use tidings_servers::api::{ExplainAnswer, NodeExplanation, PeerView, ViewComparison};
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::cluster::members;
@@ -96,15 +95,17 @@ fn other_rows(other: &PeerView) -> Vec<Vec<String>> {
     }
 }
 
-fn format_difference(difference: &DifferenceAnswer) -> String {
-    let DifferenceAnswer { node, here, there } = difference;
+fn format_difference(difference: &Difference) -> String {
+    let Difference {
+        node, here, there, ..
+    } = difference;
     let runs = here.as_ref().zip(there.as_ref());
     let is_other_run = runs.is_some_and(|(here, there)| here.incarnation != there.incarnation);
     let [here, there] = [here, there].map(|seen| format_observed(seen.as_ref(), is_other_run));
     format!("on {node} {there}; this node sees {here}")
 }
 
-fn format_observed(seen: Option<&ObservedMembers>, with_run: bool) -> String {
+fn format_observed(seen: Option<&ObservedState>, with_run: bool) -> String {
     let Some(seen) = seen else {
         return "nothing, and considers it gone".into();
     };
@@ -125,20 +126,18 @@ fn format_seconds(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
     fn difference_between_views_is_a_readable_sentence() {
-        let seen = |incarnation: u64, version, members| {
-            Some(ObservedMembers {
-                incarnation: incarnation.into(),
-                version,
-                members,
-            })
+        let seen = |incarnation: u64, version: Option<u64>, members: usize| {
+            Some(json!({ "incarnation": incarnation, "version": version, "members": members }))
         };
-        let told = |here, there| {
-            let node = "n1".parse().unwrap();
-            format_difference(&DifferenceAnswer { node, here, there })
+        let told = |here: Option<Value>, there: Option<Value>| {
+            let difference = json!({ "node": "n1", "here": here, "there": there });
+            format_difference(&serde_json::from_value(difference).unwrap())
         };
         assert_eq!(
             told(seen(7, Some(5), 2), seen(7, None, 1)),

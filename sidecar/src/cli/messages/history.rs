@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tidings::config::{Count, Time};
-use tidings::history::Cursor;
+use tidings::history::{Cursor, HistoryChange};
 use tidings::{Message, Pattern, Topic};
-use tidings_servers::api::{HistoryChangeAnswer, HistoryRulesAnswer};
+use tidings_servers::api::HistoryRulesAnswer;
 use tokio::time::timeout;
 
 use crate::cli::client::connection::Client;
@@ -127,7 +127,7 @@ async fn apply(change: Change) -> anyhow::Result<()> {
         Change::Drop(topics) => ("drop", topics, json!({})),
     };
     request["topic"] = json!(topic);
-    let answer: HistoryChangeAnswer = ask(&mut client.connect().await?, name, request).await?;
+    let answer: HistoryChange = ask(&mut client.connect().await?, name, request).await?;
     ensure!(
         answer.had_rule || name != "drop",
         "there is no rule for exactly {topic}; `tidings history` lists the rules"

@@ -3,12 +3,12 @@ use std::io::{IsTerminal, Read};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
-use tidings::assured::{MIN_MEMBERS_HEADER, Outcome, WaitFor};
+use tidings::assured::{MIN_MEMBERS_HEADER, MemberOutcome, Outcome, WaitFor};
 use tidings::config::Time;
 use tidings::kept::KEEP_HEADER;
 use tidings::monitoring::TRACEPARENT_HEADER;
 use tidings::{Headers, MemberId, Message, NodeId, Receipt, Topic};
-use tidings_servers::api::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
+use tidings_servers::api::AssuredAnswer;
 
 use super::history::is_recorded;
 use crate::cli::client::connection::Client;
@@ -144,7 +144,7 @@ pub(crate) async fn publish(mut args: PublishArgs) -> anyhow::Result<()> {
     }
     client.flush().await?;
     if let Some(sum) = client.take_receipt().filter(|_| !args.clear) {
-        let is_unheard = sum == Receipt::default().into();
+        let is_unheard = sum == Receipt::default();
         let is_kept = args.keep.is_some()
             || is_unheard
                 && args.audience.header().is_none()
@@ -175,7 +175,7 @@ async fn assured(
         WaitFor::Acknowledged => Outcome::Acknowledged,
         _ => Outcome::Taken,
     };
-    let is_done = |one: &&OutcomeAnswer| [wanted, Outcome::Acknowledged].contains(&one.outcome);
+    let is_done = |one: &&MemberOutcome| [wanted, Outcome::Acknowledged].contains(&one.outcome);
     let all = answer.members.len();
     let lacking = all - answer.members.iter().filter(is_done).count();
     ensure!(
@@ -238,12 +238,13 @@ fn parse_header(text: &str) -> anyhow::Result<(String, String)> {
 
 /// Tells where `count` messages have gone. A node sends one copy to each other node, which finds
 /// its own subscribers. So a receipt counts local subscribers, and beyond those only nodes.
-fn describe_receipts(sum: &ReceiptAnswer, topic: &Topic, count: u64, is_kept: bool) -> Vec<String> {
-    let ReceiptAnswer {
+fn describe_receipts(sum: &Receipt, topic: &Topic, count: u64, is_kept: bool) -> Vec<String> {
+    let Receipt {
         local,
         nodes,
         held,
         dropped,
+        ..
     } = *sum;
     let mut lines = Vec::new();
     if local + nodes > 0 {
@@ -296,12 +297,8 @@ mod tests {
     #[test]
     fn dropped_and_held_copies_do_not_count_as_sent() {
         let describe = |local, nodes, held, dropped| {
-            let sum = ReceiptAnswer {
-                local,
-                nodes,
-                held,
-                dropped,
-            };
+            let mut sum = Receipt::default();
+            (sum.local, sum.nodes, sum.held, sum.dropped) = (local, nodes, held, dropped);
             describe_receipts(&sum, &Topic::parse("t").unwrap(), 1, false)
         };
         let warning = "warning: dropped 1 copy for lack of room";

@@ -4,7 +4,6 @@ use tidings::Message;
 
 use super::Client;
 use super::kept_writes::Ended;
-use crate::api::ReceiptAnswer;
 use crate::gateway::protocol::refusal::Refusal;
 
 impl Client {
@@ -13,7 +12,7 @@ impl Client {
         match outcome {
             Ok(receipt) => {
                 if let Some(reply_to) = write.reply_to {
-                    let json = serde_json::to_vec(&ReceiptAnswer::from(receipt));
+                    let json = serde_json::to_vec(&receipt);
                     let json = json.expect("numbers always serialise");
                     self.answer_directly(&Message::new(reply_to, json));
                 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tidings::access::Operation;
 use tidings::errors::{BroadcastError, TopicError};
-use tidings::{Headers, Message, Pattern, Receipt, Topic};
+use tidings::{Headers, Message, Pattern, Topic};
 use tracing::debug;
 
 use super::acks::ACK;
@@ -263,7 +263,7 @@ impl Client {
             reply: None,
             ..*request
         };
-        let sum_until_ping = self.receipts.replace(Box::new(Receipt::default().into()));
+        let sum_until_ping = self.receipts.replace(Box::default());
         let writes = self.kept_writes.len();
         let published = self.publish(&publication, Repeats::default(), &mut 0);
         let receipt = std::mem::replace(&mut self.receipts, sum_until_ping);

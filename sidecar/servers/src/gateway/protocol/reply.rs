@@ -3,8 +3,7 @@ use std::fmt::Write as _;
 use super::client_error::ClientError;
 use super::info::Info;
 use super::output::Output;
-use crate::api::ReceiptAnswer;
-use tidings::Message;
+use tidings::{Message, Receipt};
 
 pub(crate) fn info(out: &mut Output, info: &Info<'_>) {
     let json = serde_json::to_vec(info).expect("texts and numbers always serialise");
@@ -13,7 +12,7 @@ pub(crate) fn info(out: &mut Output, info: &Info<'_>) {
     out.extend_from_slice(b" \r\n");
 }
 
-pub(crate) fn receipt(out: &mut Output, sum: &ReceiptAnswer) {
+pub(crate) fn receipt(out: &mut Output, sum: &Receipt) {
     let json = serde_json::to_string(sum).expect("numbers always serialise");
     write!(out, "RECEIPT {json}\r\n").expect("a buffer in memory takes all that is written");
 }

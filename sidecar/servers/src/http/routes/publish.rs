@@ -11,11 +11,11 @@ use tidings::assured::WaitFor;
 use tidings::config::Time;
 use tidings::errors::BroadcastError;
 use tidings::kept::KeepError;
-use tidings::{BroadcastOptions, Headers, MemberId, Message, NodeId, Scope, Topic};
+use tidings::{BroadcastOptions, Headers, MemberId, Message, NodeId, Receipt, Scope, Topic};
 use tokio::time::timeout;
 
 use super::body;
-use crate::api::{AssuredAnswer, ReceiptAnswer};
+use crate::api::AssuredAnswer;
 use crate::callers::caller::Caller;
 use crate::gateway::SERVICE_PREFIX;
 use crate::http::error::Error;
@@ -53,7 +53,7 @@ struct PublishQuery {
 #[serde(untagged)]
 #[schemars(inline)]
 enum PublishAnswer {
-    Plain(ReceiptAnswer),
+    Plain(Receipt),
     Assured(AssuredAnswer),
 }
 
@@ -213,7 +213,7 @@ async fn publish(
         // The time limit holds for all subscribers together.
         let _ = timeout(limits.publish_wait_max.get(), session.room()).await;
     }
-    Ok(Json(PublishAnswer::Plain(receipt.into())))
+    Ok(Json(PublishAnswer::Plain(receipt)))
 }
 
 pub(super) fn check_unreserved(topic: &Topic) -> Result<(), Error> {

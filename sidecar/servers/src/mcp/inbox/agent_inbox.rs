@@ -21,7 +21,7 @@ use super::owner::Owner;
 use super::reader::{Reader, Wanted};
 use super::taken_jobs::{Pickup, TakenJobs};
 use crate::api::message::Encoding;
-use crate::api::{AttachedWork, ClaimNotice, ReceiptAnswer};
+use crate::api::{AttachedWork, ClaimNotice};
 use crate::mcp::format::arguments::PublishArguments;
 use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::{Report, ReportJobArguments};
@@ -162,7 +162,7 @@ impl AgentInbox {
         &self,
         given: PublishArguments,
         wait: Duration,
-    ) -> Result<ReceiptAnswer, ToolError> {
+    ) -> Result<Receipt, ToolError> {
         if given.scope.is_some() {
             let problem = "cannot be combined with `inbox`, which has its own scope";
             return Err(ToolError::argument("scope", problem));
@@ -355,15 +355,11 @@ impl AgentInbox {
 }
 
 /// Waits until the session may publish again, for up to `wait` however many mailboxes are full.
-pub(crate) async fn wait_for_room(
-    session: &Session,
-    receipt: Receipt,
-    wait: Duration,
-) -> ReceiptAnswer {
+pub(crate) async fn wait_for_room(session: &Session, receipt: Receipt, wait: Duration) -> Receipt {
     if receipt.must_wait() {
         let _ = timeout(wait, session.room()).await;
     }
-    receipt.into()
+    receipt
 }
 
 /// How long `claim` waits until all nodes know the holder's subscription.

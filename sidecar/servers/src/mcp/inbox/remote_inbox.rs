@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidings::claims::ClaimReason;
 use tidings::gateway::CallError;
-use tidings::{Node, Pattern, Topic};
+use tidings::{Node, Pattern, Receipt, Topic};
 use tokio::time::{Instant, sleep};
 
 use super::inbox_call::{InboxAction, InboxAnswer, InboxQuestion, InboxReply, WithData};
@@ -12,7 +12,6 @@ use super::inbox_handle::InboxHandle;
 use super::owner::Owner;
 use super::reader::Wanted;
 use super::taken_jobs::Pickup;
-use crate::api::ReceiptAnswer;
 use crate::mcp::format::arguments::PublishArguments;
 use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::ReportJobArguments;
@@ -81,7 +80,7 @@ impl RemoteInbox<'_> {
         &self,
         given: &PublishArguments,
         wait: Duration,
-    ) -> Result<ReceiptAnswer, ToolError> {
+    ) -> Result<Receipt, ToolError> {
         let published = self
             .ask(0, InboxAction::Publish, to_json(given), wait)
             .await;

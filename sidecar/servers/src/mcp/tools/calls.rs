@@ -11,11 +11,12 @@ use rmcp::service::RequestContext;
 use serde_json::{Value, json};
 use tidings::access::Operation;
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
-use tidings::{AgentName, Metadata, Pattern, QueueGroup, Scope, Session, SubscribeOptions};
+use tidings::{
+    AgentName, Metadata, Pattern, QueueGroup, Receipt, Scope, Session, SubscribeOptions,
+};
 use tokio::time::{Instant, interval_at};
 
 use super::operation_tools::{self, ITEMS_MAX};
-use crate::api::ReceiptAnswer;
 use crate::api::message::Header;
 use crate::callers::caller::Caller;
 use crate::mcp::format::arguments::{
@@ -101,7 +102,7 @@ impl Call<'_> {
         }
     }
 
-    async fn publish(&self, mut given: PublishArguments) -> Result<ReceiptAnswer, ToolError> {
+    async fn publish(&self, mut given: PublishArguments) -> Result<Receipt, ToolError> {
         self.continue_trace(&mut given.headers);
         let wait = self.shared.node.config().limits.publish_wait_max.get();
         if let Some(handle) = &given.inbox {

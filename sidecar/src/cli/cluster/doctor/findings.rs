@@ -76,7 +76,7 @@ fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {
         let tested = checkup
             .peers
             .iter()
-            .filter_map(|peer| Some((&peer.node, peer.open_ports?)));
+            .filter_map(|peer| Some((&peer.peer, peer.open_ports?)));
         let (open, closed): (Vec<_>, Vec<_>) = tested.partition(|(_, ports)| is_open(*ports));
         let names = |peers: &[(_, _)]| list(peers.iter().map(|(name, _)| name));
         let remedy = match translated.is_empty() {
@@ -162,7 +162,7 @@ fn mtu(checkup: &CheckupAnswer) -> Option<Finding> {
         .peers
         .iter()
         .min_by_key(|peer| peer.packet_bytes_max)?;
-    let (bytes, peer) = (smallest.packet_bytes_max, &smallest.node);
+    let (bytes, peer) = (smallest.packet_bytes_max, &smallest.peer);
     let finding = fine(
         "MTU",
         format!("Packets carry at least {bytes} bytes; the path to {peer} is the narrowest."),
@@ -193,7 +193,7 @@ fn clock(checkup: &CheckupAnswer) -> Option<Finding> {
     let offsets = checkup
         .peers
         .iter()
-        .filter_map(|peer| Some((peer.clock_ahead_ms?, &peer.node)));
+        .filter_map(|peer| Some((peer.clock_ahead_ms?, &peer.peer)));
     let (ahead, peer) = offsets.max_by_key(|(ahead, _)| ahead.unsigned_abs())?;
     let ms = ahead.unsigned_abs();
     if ms <= CLOCK_OFF_MS {
