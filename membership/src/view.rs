@@ -20,8 +20,10 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use itertools::Itertools;
+use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 
+use crate::event::Event;
 use crate::members::entry::{MemberEntry, TopicKey};
 use crate::members::member_list::MemberList;
 use crate::names::client_listeners::ClientListeners;
@@ -57,19 +59,22 @@ pub struct View {
 /// Nodes by name.
 pub(crate) type Nodes = OrdMap<NodeId, Arc<NodeView>>;
 
-/// A membership and its node.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+/// A member: one subscription to a topic.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub struct Member {
     /// The member's node.
     pub node: NodeId,
     /// The member's id.
     pub member: MemberId,
-    /// The agent's name, if it has one.
+    /// The name that its agent gave itself, if any.
     pub agent: Option<AgentName>,
-    /// The member's metadata.
+    /// The metadata that its agent set, or an empty object.
     pub metadata: Metadata,
-    /// The member's queue group, if it is in one. One member of a group gets each message.
+    /// The member's queue group, if it is in one.
+    ///
+    /// One member of a group gets each message.
     pub queue: Option<QueueGroup>,
 }
 
@@ -120,6 +125,41 @@ impl NodeSummary {
     fn find<'a>(nodes: &'a [Self], name: &NodeId) -> Option<&'a Self> {
         let at = nodes.binary_search_by_key(&name, |node| &node.run.node);
         nodes.get(at.ok()?)
+    }
+}
+
+impl Event {
+    /// Returns the member that has joined or was updated, with its scope and its topic or pattern.
+    pub fn into_member(self) -> Option<(Scope, Pattern, Member)> {
+        let (Self::Joined {
+            scope,
+            pattern,
+            node,
+            member,
+            agent,
+            metadata,
+            queue,
+        }
+        | Self::Updated {
+            scope,
+            pattern,
+            node,
+            member,
+            agent,
+            metadata,
+            queue,
+        }) = self
+        else {
+            return None;
+        };
+        let member = Member {
+            node,
+            member,
+            agent,
+            metadata,
+            queue,
+        };
+        Some((scope, pattern, member))
     }
 }
 

@@ -41,7 +41,7 @@ pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer, remainin
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
 pub use publish::AssuredAnswer;
 pub use revocations::RevocationAnswer;
-pub use topics::{DescribeRequest, ListedMember, MemberAnswer, TopicAnswer, TopicDescription};
+pub use topics::{DescribeRequest, ListedMember, TopicAnswer, TopicDescription};
 pub use watch::{LiveNode, MembershipAnswer, WatchAnswer};
 
 /// The body of every error answer.

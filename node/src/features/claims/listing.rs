@@ -82,9 +82,7 @@ pub(super) fn describe(
     topic: Topic,
 ) -> Option<ClaimInfo> {
     let members = view.members(scope, line).into_iter();
-    let mut tickets: Vec<_> = members
-        .filter_map(|one| Ticket::read(one.member, one.node, one.agent, &one.metadata))
-        .collect();
+    let mut tickets: Vec<_> = members.filter_map(Ticket::read).collect();
     tickets.sort_unstable_by_key(Ticket::rank);
     let standbys = tickets.iter().filter(|ticket| ticket.terms.fence.is_none());
     Some(ClaimInfo {

@@ -141,34 +141,6 @@ impl ClaimTask {
     fn apply(&self, event: Event) {
         match event {
             Event::NodeUp { run } => self.claims.step(|state| state.arbiter.peer_up(run)),
-            Event::Joined {
-                scope,
-                pattern,
-                node,
-                member,
-                agent,
-                metadata,
-                ..
-            }
-            | Event::Updated {
-                scope,
-                pattern,
-                node,
-                member,
-                agent,
-                metadata,
-                ..
-            } if node != self.node => {
-                if let Some((name, ticket)) =
-                    Name::of_line(scope, &pattern).zip(Ticket::read(member, node, agent, &metadata))
-                {
-                    if name.is_for_nodes() {
-                        let _ = self.claims.is_used_for_streams.set(());
-                    }
-                    self.claims
-                        .step(|state| state.arbiter.add_ticket(name, ticket));
-                }
-            }
             Event::Left {
                 scope,
                 pattern,
@@ -181,7 +153,19 @@ impl ClaimTask {
                         .step(|state| state.arbiter.remove_ticket(name, &node, member));
                 }
             }
-            _ => {}
+            event => {
+                if let Some((scope, pattern, member)) = event.into_member()
+                    && member.node != self.node
+                    && let Some(name) = Name::of_line(scope, &pattern)
+                    && let Some(ticket) = Ticket::read(member)
+                {
+                    if name.is_for_nodes() {
+                        let _ = self.claims.is_used_for_streams.set(());
+                    }
+                    self.claims
+                        .step(|state| state.arbiter.add_ticket(name, ticket));
+                }
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
-use tidings_membership::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic};
+use tidings_membership::{AgentName, Member, MemberId, Metadata, Pattern, Profile, Scope, Topic};
 
 use super::reason::ClaimReason;
 use super::wait::ClaimWait;
@@ -107,18 +107,13 @@ impl Ticket {
         member == Self::id_from(member)
     }
 
-    pub(super) fn read(
-        id: MemberId,
-        node: NodeId,
-        agent: Option<AgentName>,
-        metadata: &Metadata,
-    ) -> Option<Self> {
-        let terms: Terms = serde_json::from_str(metadata.as_json()).ok()?;
-        let is_valid = Self::has_id(id) && terms.ttl() <= Duration::from_hours(1);
+    pub(super) fn read(member: Member) -> Option<Self> {
+        let terms: Terms = serde_json::from_str(member.metadata.as_json()).ok()?;
+        let is_valid = Self::has_id(member.member) && terms.ttl() <= Duration::from_hours(1);
         is_valid.then_some(Self {
-            id,
-            node,
-            agent,
+            id: member.member,
+            node: member.node,
+            agent: member.agent,
             terms,
         })
     }

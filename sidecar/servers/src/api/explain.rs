@@ -3,10 +3,9 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::view::{Difference, ExplainedNode, Explanation, Incarnation, OtherView};
-use tidings::{NodeId, Pattern, Scope};
+use tidings::{Member, NodeId, Pattern, Scope};
 
 use super::nodes::LinkAnswer;
-use super::topics::MemberAnswer;
 
 /// How a node knows the members of a topic, and whether the other nodes see the same.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -40,7 +39,7 @@ pub struct NodeExplanation {
     /// The number of its members of the topic.
     pub members_count: usize,
     /// Its first hundred members, by id.
-    pub members: Vec<MemberAnswer>,
+    pub members: Vec<Member>,
     /// The version of its gossip state up to which the answering node knows it.
     pub version: Option<u64>,
     /// The time since that version arrived, in milliseconds.
@@ -108,7 +107,7 @@ impl From<ExplainedNode> for NodeExplanation {
             live: node.live,
             left: node.left,
             members_count,
-            members: members.into_iter().map(Into::into).collect(),
+            members,
             version: explained.version,
             age_ms: explained.age.map(millis),
             heard_ms: explained.heard.map(millis),

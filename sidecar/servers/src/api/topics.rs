@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidings::topics::{Schema, SchemaError, TopicInfo};
 use tidings::view::{TopicSummary, View};
-use tidings::{AgentName, Member, MemberId, Metadata, NodeId, Pattern, QueueGroup, Scope, Topic};
+use tidings::{Member, NodeId, Pattern, Scope, Topic};
 
 /// A topic or pattern that has members or a description.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,30 +58,12 @@ pub struct DescribeRequest {
     pub json_schema: Option<Value>,
 }
 
-/// A member: one subscription to a topic.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Member")]
-pub struct MemberAnswer {
-    /// The member's node.
-    pub node: NodeId,
-    /// The member's id.
-    pub member: MemberId,
-    /// The name that its agent gave itself, if any.
-    pub agent: Option<AgentName>,
-    /// The metadata that its agent set, or an empty object.
-    #[serde(default)]
-    pub metadata: Metadata,
-    /// The member's queue group, if it is in one.
-    #[serde(default)]
-    pub queue: Option<QueueGroup>,
-}
-
 /// A member in a list of members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListedMember {
     /// The member itself.
     #[serde(flatten)]
-    pub member: MemberAnswer,
+    pub member: Member,
     /// The topic or pattern to which it has subscribed, if the request had the option `matching`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<Pattern>,
@@ -136,18 +118,6 @@ impl From<TopicInfo> for DescribeRequest {
             owner: info.owner,
             schema: info.schema,
             json_schema: info.json_schema.map(|schema| schema.as_str().into()),
-        }
-    }
-}
-
-impl From<Member> for MemberAnswer {
-    fn from(member: Member) -> Self {
-        Self {
-            node: member.node,
-            member: member.member,
-            agent: member.agent,
-            metadata: member.metadata,
-            queue: member.queue,
         }
     }
 }

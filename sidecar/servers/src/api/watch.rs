@@ -2,9 +2,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 use tidings::view::{Event, Incarnation, NodeRun, NodeSummary};
-use tidings::{MemberId, NodeId, Pattern, Scope};
-
-use super::topics::MemberAnswer;
+use tidings::{Member, MemberId, NodeId, Pattern, Scope};
 
 /// An event for a client that watches the cluster. The first events
 /// are a snapshot in one or more parts. Then come the changes.
@@ -93,13 +91,12 @@ pub struct MembershipAnswer {
     pub topic: Pattern,
     /// The member itself.
     #[serde(flatten)]
-    pub member: MemberAnswer,
+    pub member: Member,
 }
 
 impl WatchAnswer {
     /// Converts an event of the library. Returns `None` for kinds that this API does not have.
     pub fn of(event: Event) -> Option<Self> {
-        let is_update = matches!(event, Event::Updated { .. });
         Some(match event {
             Event::NodeUp { run } => Self::NodeUp(run.into()),
             Event::NodeDown { run, left } => Self::NodeDown {
@@ -107,41 +104,8 @@ impl WatchAnswer {
                 incarnation: run.incarnation,
                 left,
             },
-            Event::Joined {
-                scope,
-                pattern,
-                node,
-                member,
-                agent,
-                metadata,
-                queue,
-            }
-            | Event::Updated {
-                scope,
-                pattern,
-                node,
-                member,
-                agent,
-                metadata,
-                queue,
-            } => {
-                let kind = if is_update {
-                    Self::Updated
-                } else {
-                    Self::Joined
-                };
-                kind(MembershipAnswer {
-                    scope,
-                    topic: pattern,
-                    member: MemberAnswer {
-                        node,
-                        member,
-                        agent,
-                        metadata,
-                        queue,
-                    },
-                })
-            }
+            Event::Joined { .. } => Self::Joined(MembershipAnswer::of(event)?),
+            Event::Updated { .. } => Self::Updated(MembershipAnswer::of(event)?),
             Event::Left {
                 scope,
                 pattern,
@@ -165,6 +129,17 @@ impl WatchAnswer {
     }
 }
 
+impl MembershipAnswer {
+    fn of(event: Event) -> Option<Self> {
+        let (scope, topic, member) = event.into_member()?;
+        Some(Self {
+            scope,
+            topic,
+            member,
+        })
+    }
+}
+
 impl LiveNode {
     /// Returns the live ones among these nodes.
     pub fn all(nodes: Vec<NodeSummary>) -> Vec<Self> {
@@ -184,7 +159,7 @@ impl From<NodeRun> for LiveNode {
 
 #[cfg(test)]
 mod tests {
-    use tidings::Metadata;
+    use serde_json::json;
 
     use super::*;
 
@@ -198,22 +173,13 @@ mod tests {
                 incarnation: Incarnation::new(1),
             },
         );
-        let membership = MembershipAnswer {
-            scope: Scope::default(),
-            topic: "a.*".parse().unwrap(),
-            member: MemberAnswer {
-                node: node.clone(),
-                member: MemberId::from_bytes([1; 16]),
-                agent: None,
-                metadata: Metadata::parse(r#"{"n":1}"#).unwrap(),
-                queue: "workers".parse().ok(),
-            },
-        };
-        let MembershipAnswer {
-            scope,
-            topic,
-            member: MemberAnswer { member, .. },
-        } = membership.clone();
+        let member = MemberId::from_bytes([1; 16]);
+        let membership = json!({
+            "scope": "default", "topic": "a.*", "node": node, "member": member,
+            "metadata": { "n": 1 }, "queue": "workers",
+        });
+        let membership: MembershipAnswer = serde_json::from_value(membership).unwrap();
+        let MembershipAnswer { scope, topic, .. } = membership.clone();
         let all = [
             WatchAnswer::Snapshot {
                 nodes: vec![live.clone()],

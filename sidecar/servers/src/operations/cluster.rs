@@ -292,10 +292,7 @@ impl ListMembers {
         });
         let members = found.into_iter().map(|(topic, member)| MarkedMember {
             is_own: own_members.contains(&member.member),
-            listed: ListedMember {
-                member: member.into(),
-                topic,
-            },
+            listed: ListedMember { member, topic },
         });
         let total = || match self.matching || self.topic.is_literal() {
             true => view.count_matching(scope, &self.topic),

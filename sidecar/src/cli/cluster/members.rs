@@ -1,6 +1,6 @@
 use clap::Args;
-use tidings::{Pattern, Scope};
-use tidings_servers::api::{ListedMember, MemberAnswer};
+use tidings::{Member, Pattern, Scope};
+use tidings_servers::api::ListedMember;
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output::{self, or_dash, table};
@@ -39,12 +39,12 @@ pub(crate) async fn members(args: &MembersArgs) -> anyhow::Result<()> {
     })
 }
 
-pub(crate) fn render(members: &[MemberAnswer]) -> String {
+pub(crate) fn render(members: &[Member]) -> String {
     table(&HEADING, members, cells)
 }
 
 /// Returns the node, agent, id, queue group and metadata of a member.
-pub(crate) fn cells(member: &MemberAnswer) -> Vec<String> {
+pub(crate) fn cells(member: &Member) -> Vec<String> {
     vec![
         member.node.to_string(),
         or_dash(member.agent.as_ref()),
