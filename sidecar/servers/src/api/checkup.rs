@@ -27,16 +27,12 @@ pub struct CheckupAnswer {
     /// Whether it listens for peers on TCP.
     pub listens_on_tcp: bool,
     /// Whether its settings forbid links over UDP.
-    #[serde(default)]
     pub udp_off: bool,
     /// Whether its store of jobs is damaged.
-    #[serde(default)]
     pub job_store_damaged: bool,
     /// Whether its disk is full, or its store of jobs cannot be opened for any reason.
-    #[serde(default)]
     pub job_store_failing: bool,
     /// Whether its store of jobs fails because the disk is full.
-    #[serde(default)]
     pub job_disk_full: bool,
     /// Why its store of jobs cannot be used, unless the cause is a full disk.
     pub job_store_problem: Option<String>,
@@ -48,13 +44,10 @@ pub struct CheckupAnswer {
     /// One entry for each link. Results that need an answer are null if the peer is too old or too busy.
     pub peers: Vec<PeerCheckup>,
     /// Whether it reaches its seeds and lost peers.
-    #[serde(default)]
     pub reachability: Reachability,
     /// Whether it has joined a cluster, but has no peer and knows no address at which to look for one.
-    #[serde(default)]
     pub lacks_seeds: bool,
     /// Its unfinished jobs that have no second copy on a reachable node. 0 if it was always alone.
-    #[serde(default)]
     pub jobs_lacking_copies: u64,
     /// Its last attempt to renew its certificate, or `None` if it has made none or renewal is off.
     pub renewal: Option<RenewalAnswer>,
@@ -180,7 +173,6 @@ pub struct AuthorityAnswer {
     /// Whether it is an intermediate. Nodes refuse an expired intermediate, but ignore the dates of a root.
     pub intermediate: bool,
     /// Whether it is replacing another authority, which the node still trusts.
-    #[serde(default)]
     pub rotating: bool,
 }
 

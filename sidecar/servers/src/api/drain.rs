@@ -16,10 +16,8 @@ pub struct DrainProgress {
     /// Its jobs. Every node reports them.
     pub jobs: Option<DrainJobs>,
     /// The streams that it waits for, or in the last event those that it has cut.
-    #[serde(default)]
     pub streams: DrainStreams,
     /// Whether the figures are final, as they are in the last event of a drain.
-    #[serde(default)]
     pub ended: bool,
 }
 

@@ -26,10 +26,8 @@ pub struct NodeAnswer {
     #[serde(rename = "self")]
     pub is_self: bool,
     /// The addresses for its clients, as it announces them.
-    #[serde(default)]
     pub clients: Vec<ClientAddr>,
     /// Whether it is sending its clients to other nodes, because it will leave.
-    #[serde(default)]
     pub draining: bool,
     /// The link to it. `None` for the answering node
     /// itself, and for a node that it keeps no link to.
@@ -50,13 +48,11 @@ pub struct LinkAnswer {
     /// Whether the link is up. If not, it is being dialled.
     pub up: bool,
     /// Whether the peer is down, and broadcasts are held for its return.
-    #[serde(default)]
     pub held: bool,
     /// Set if the peer is live, but has had no working link for some seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<MissingLinkAnswer>,
     /// The path of the link, if it is up: `direct`, `TCP`, or `via` and the name of a relay.
-    #[serde(default)]
     pub path: Option<String>,
     /// The estimated round-trip time in microseconds, if the link is up.
     pub round_trip_us: Option<u64>,

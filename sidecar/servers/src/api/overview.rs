@@ -85,10 +85,8 @@ pub struct NodeMetrics {
     /// The messages that it has lost since it started, by reason. Reasons without losses are absent.
     pub dropped: BTreeMap<String, u64>,
     /// Its unfinished jobs that have no second copy on a reachable node. 0 if it was always alone.
-    #[serde(default)]
     pub jobs_lacking_copies: u64,
     /// The streams that are being written on it, including named ones and the output of jobs.
-    #[serde(default)]
     pub open_streams: usize,
     /// Its last attempt to renew its certificate, or `None` if it has made none or renewal is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]

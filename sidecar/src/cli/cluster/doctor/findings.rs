@@ -441,14 +441,16 @@ mod tests {
         let link = json!({
             "up": true, "path": "direct", "missing": null, "queued_frames": 0, "queued_bytes": 0,
             "dropped_frames": 0, "lost_frames": 0, "dropped_frames_there": 0, "lost_frames_there": 0,
-            "unknown_gaps": 0,
+            "unknown_gaps": 0, "held": false,
         });
-        let node = |name, is_self, link| json!({ "node": name, "incarnation": 1, "addr": "10.0.0.1:7946", "live": true, "self": is_self, "link": link });
+        let node = |name, is_self, link| json!({ "node": name, "incarnation": 1, "addr": "10.0.0.1:7946", "live": true, "self": is_self, "link": link, "clients": [], "draining": false });
         let mut checkup = json!({
             "nodes": [node("n1", true, Value::Null), node("n2", false, link)],
             "certificate": { "not_before_unix": 1_000, "not_after_unix": 9_000, "revoked": false },
             "now_unix": 2_000, "listens_on_tcp": true, "socket_buffer_bytes": SOCKET_BUFFER_BYTES,
             "jobs_lacking_copies": 0, "renewal": null, "authority": null, "last_pause": null,
+            "udp_off": false, "lacks_seeds": false, "reachability": CheckupAnswer::default().reachability,
+            "job_store_damaged": false, "job_store_failing": false, "job_disk_full": false,
             "peers": [{
                 "node": "n2", "packet_bytes_max": 1_452, "seen_as": "10.0.0.1:7946", "clock_ahead_ms": 0,
                 "open_ports": { "udp": true, "tcp": true },
@@ -488,7 +490,7 @@ mod tests {
         use Severity::{Advice, Problem};
         assert_eq!(complaints("/now_unix", json!(3_000)), []);
         let missing = json!({ "seconds": 9, "cause": "silence" });
-        let authority = |intermediate| json!({ "not_after_unix": 9, "intermediate": intermediate });
+        let authority = |intermediate| json!({ "not_after_unix": 9, "intermediate": intermediate, "rotating": false });
         for (pointer, value, severity, fact) in [
             (
                 "/peers/0/open_ports/udp",
