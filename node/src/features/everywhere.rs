@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use derive_more::Display;
+use itertools::Itertools;
 use tidings_identity::NodeRun;
 use tidings_membership::View;
 use tidings_transport::Transport;
@@ -57,9 +58,8 @@ pub enum UnconfirmedReason {
 
 /// Returns the names of nodes, with their reasons.
 fn listed(lacking: &[UnconfirmedNode]) -> String {
-    let nodes = lacking.iter();
-    let nodes = nodes.map(|UnconfirmedNode { run, why }| format!("{} ({why})", run.node));
-    nodes.collect::<Vec<_>>().join(", ")
+    let describe = |node: &UnconfirmedNode| format!("{} ({})", node.run.node, node.why);
+    lacking.iter().map(describe).join(", ")
 }
 
 /// Waits until all live nodes have the present subscriptions, but no longer than `limit`.

@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::iter;
 
 use anyhow::Context;
+use itertools::Itertools;
 
 /// The reader of standard output has gone, as `head` does when it
 /// has enough lines. The program then ends without an error message.
@@ -85,9 +86,7 @@ pub(crate) fn table<T>(heading: &[&str], items: &[T], cells: impl Fn(&T) -> Vec<
     }
     let line = |row: &Vec<String>| {
         let cells = row.iter().zip(&widths);
-        let padded: Vec<_> = cells
-            .map(|(cell, &width)| format!("{cell:width$}"))
-            .collect();
+        let mut padded = cells.map(|(cell, &width)| format!("{cell:width$}"));
         format!("{}\n", padded.join("  ").trim_end())
     };
     rows.iter().map(line).collect()

@@ -20,6 +20,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::Args;
 use futures::future::OptionFuture;
+use itertools::Itertools;
 use tidings::config::Proxy;
 use tidings::view::Incarnation;
 use tidings_servers::auth::Admit;
@@ -292,11 +293,7 @@ fn log_who_may_connect(sidecar: &Sidecar, admit: &[Admit]) {
             "there are no identities, so only this user and root may connect, from this machine; `admit` names others"
         ),
         (true, _) => info!(
-            admit = admit
-                .iter()
-                .map(Admit::to_string)
-                .collect::<Vec<_>>()
-                .join(","),
+            admit = admit.iter().join(","),
             "there are no identities, so this user, root and the admitted clients may do everything"
         ),
         (false, true) => info!("only configured identities may connect"),

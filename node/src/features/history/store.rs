@@ -9,6 +9,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use itertools::Itertools;
 use tidings_membership::{Pattern, Scope, Topic};
 use tokio::time::Instant;
 
@@ -426,10 +427,7 @@ impl Store {
 
     /// Removes the oldest log of the node that has the most logs.
     fn remove_one_log(&mut self) {
-        let mut counts = BTreeMap::<_, usize>::new();
-        for log in self.logs.values() {
-            *counts.entry(&log.origin.node).or_default() += 1;
-        }
+        let counts = self.logs.values().counts_by(|log| &log.origin.node);
         let logs = self.logs.values();
         let log = logs.min_by_key(|log| (usize::MAX - counts[&log.origin.node], log.head));
         if let Some(head) = log.map(|log| log.head) {

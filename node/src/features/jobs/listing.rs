@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use futures_util::StreamExt;
 use tidings_identity::NodeId;
 
@@ -61,7 +62,7 @@ impl Router {
                     });
                 }
                 if page.jobs.len() == limit {
-                    page.next = Some(key.iter().map(|byte| format!("{byte:02x}")).collect());
+                    page.next = Some(HEXLOWER_PERMISSIVE.encode(&key));
                     return Ok(page);
                 }
             }
@@ -129,11 +130,6 @@ impl Router {
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
     let is_short = text.len() <= 16 << 10;
-    (0..text.len())
-        .step_by(2)
-        .map(byte)
-        .collect::<Option<_>>()
-        .filter(|_| is_short)
+    is_short.then(|| HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok())?
 }

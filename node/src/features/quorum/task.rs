@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use itertools::Itertools;
 use tidings_identity::{ClusterName, NodeRun};
 use tidings_membership::Membership;
 use tidings_transport::{Answering, Transport};
@@ -255,14 +256,7 @@ impl State {
             quorum.lease.send_replace(Arc::new(lease.clone()));
         }
         let voters = self.participant.voters();
-        let names = |voters: &Voters| {
-            let names: Vec<_> = voters
-                .voters
-                .iter()
-                .map(|voter| voter.node.as_str())
-                .collect();
-            names.join(",")
-        };
+        let names = |voters: &Voters| voters.voters.iter().map(|voter| &voter.node).join(",");
         let former = quorum.voters.send_replace(voters.clone());
         if former != voters && names(&former) != names(&voters) {
             info!(voters = %names(&voters), "the voters have changed");

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use tidings_identity::{ClusterName, Identity, NodeId};
 use tracing::warn;
@@ -138,7 +139,5 @@ impl ClusterRecord {
 }
 
 fn fingerprint(key: &[u8]) -> String {
-    let hash = digest(&SHA256, key);
-    let bytes = hash.as_ref().iter();
-    bytes.map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, key).as_ref())
 }

@@ -10,6 +10,7 @@ use axum::http::{HeaderValue, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use futures::stream::unfold;
+use itertools::Itertools;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 use tidings::Node;
@@ -86,9 +87,7 @@ fn take_from_url<B>(request: &mut Request<B>) -> Option<String> {
         .clone()
         .find_map(|pair| pair.strip_prefix(PARAMETER))?;
     let token = percent_decode_str(token).decode_utf8_lossy().into_owned();
-    let others: Vec<_> = parameters
-        .filter(|pair| !pair.starts_with(PARAMETER))
-        .collect();
+    let mut others = parameters.filter(|pair| !pair.starts_with(PARAMETER));
     let url = format!("{}?{}", request.uri().path(), others.join("&"));
     *request.uri_mut() = url.parse().ok()?;
     Some(token)

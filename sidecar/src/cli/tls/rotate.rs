@@ -1,13 +1,12 @@
 //! `tidings tls ca rotate` and `status`. They exchange files with the node of `tidings init`, which does the work.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use tidings::NodeId;
+use itertools::Itertools;
 use tidings_servers::join::{Issuer, Rotation, RotationRequest, Stage, Step};
 use tokio::time::Instant;
 
@@ -103,7 +102,7 @@ pub(crate) fn warn_of_unmoved_nodes(ca_dir: &Path) {
     {
         output::write_stderr(format_args!(
             "warning: this has no effect on these nodes until they have moved to the new authority: {}",
-            list(&rotation.waiting.into_keys().collect())
+            rotation.waiting.keys().join(", ")
         ));
     }
 }
@@ -152,14 +151,14 @@ fn describe(rotation: &Rotation) -> String {
     if !rotation.moved.is_empty() {
         say(&format!(
             "These nodes have moved with the first one: {}.",
-            list(&rotation.moved)
+            rotation.moved.iter().join(", ")
         ));
     }
     if !rotation.left_behind.is_empty() {
         say(&format!(
             "These were left behind: {}. Each needs `tidings join` with `tidings token --node NAME`, or the final ca.pem if you gave it \
              new files by hand.",
-            list(&rotation.left_behind)
+            rotation.left_behind.iter().join(", ")
         ));
     }
     if !rotation.waiting.is_empty() {
@@ -177,10 +176,6 @@ fn describe(rotation: &Rotation) -> String {
         say(&format!("The last step has failed: {problem}."));
     }
     text
-}
-
-fn list(nodes: &BTreeSet<NodeId>) -> String {
-    Vec::from_iter(nodes.iter().map(NodeId::as_str)).join(", ")
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

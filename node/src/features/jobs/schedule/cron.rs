@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use itertools::Itertools;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
@@ -15,13 +16,11 @@ pub(super) fn standardise(words: &[&str]) -> Result<String, String> {
     match words {
         _ if parse(&expression, FixedTimeRule::All).is_ok() => Ok(expression),
         [_, _, _, _, _] => {
-            let fields = words.iter().zip(&FIELDS).map(|(word, field)| {
-                let items = word
-                    .split(',')
-                    .map(|item| field.spell_out(item).unwrap_or_else(|| item.into()));
-                items.collect::<Vec<_>>().join(",")
+            let mut fields = words.iter().zip(&FIELDS).map(|(word, field)| {
+                let spell_out = |item| field.spell_out(item).unwrap_or_else(|| item.into());
+                word.split(',').map(spell_out).join(",")
             });
-            Ok(fields.collect::<Vec<_>>().join(" "))
+            Ok(fields.join(" "))
         }
         // Schedulers disagree on whether the sixth field is the second or the year.
         [_, _, _, _, _, _, ..] => {
@@ -120,13 +119,8 @@ impl Field {
         let (first, last) = range.split_once('-')?;
         let first = self.value(first)?;
         let last = self.value(last).filter(|last| *last < first)?;
-        let values = (first..self.0.end).chain(self.0.start..=last).step_by(step);
-        Some(
-            values
-                .map(|value| value.to_string())
-                .collect::<Vec<_>>()
-                .join(","),
-        )
+        let values = (first..self.0.end).chain(self.0.start..=last);
+        Some(values.step_by(step).join(","))
     }
 
     fn value(&self, text: &str) -> Option<usize> {

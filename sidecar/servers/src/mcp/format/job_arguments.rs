@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use itertools::Itertools;
 use rmcp::model::JsonObject;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
@@ -77,10 +78,9 @@ impl SubmitJobArguments {
         static KNOWN: LazyLock<JsonObject> = LazyLock::new(parameters::<SubmitJobArguments>);
         // Serde's error would not list the options.
         if let Some(name) = given.keys().find(|name| !KNOWN.contains_key(*name)) {
-            let known: Vec<_> = KNOWN.keys().map(String::as_str).collect();
             return Err(ToolError(format!(
                 "unknown field `{name}`, expected one of {}",
-                known.join(", ")
+                KNOWN.keys().join(", ")
             )));
         }
         let mut options = JobOptions::default();

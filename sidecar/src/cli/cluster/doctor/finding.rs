@@ -1,5 +1,7 @@
 use std::fmt::Display;
 
+use itertools::Itertools;
+
 #[derive(Debug)]
 pub(super) struct Finding {
     pub(super) severity: Severity,
@@ -45,14 +47,10 @@ impl Finding {
 /// Names the first few items, and counts the others.
 pub(super) fn list(items: impl IntoIterator<Item: Display>) -> String {
     let mut items = items.into_iter();
-    let first: Vec<_> = items
-        .by_ref()
-        .take(NAMED_MAX)
-        .map(|item| item.to_string())
-        .collect();
+    let first = items.by_ref().take(NAMED_MAX).join(", ");
     match items.count() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
+        0 => first,
+        more => format!("{first} and {more} more"),
     }
 }
 

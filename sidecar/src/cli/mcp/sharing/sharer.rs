@@ -22,6 +22,7 @@ use clap::Args;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use itertools::Itertools;
 use tidings_servers::api::McpAgentName;
 use tidings_servers::sharing::caller::Link;
 use tokio::time::Instant;
@@ -259,10 +260,8 @@ impl Sharer {
     /// identity that has more than half of all sessions. So one identity may use every session, but
     /// only while nobody else needs one.
     fn surplus_session(&self, identity: &str) -> Option<u64> {
-        let mut counts = BTreeMap::<&str, usize>::new();
-        for session in self.sessions.values() {
-            *counts.entry(&session.caller.identity).or_default() += 1;
-        }
+        let sessions = self.sessions.values();
+        let counts = sessions.counts_by(|session| &*session.caller.identity);
         let kept = (self.sessions.len() / 2).max(counts.get(identity).unwrap_or(&0) + 1);
         let idle = self.sessions.iter().filter(|(_, session)| {
             session.open.is_empty() && counts[&*session.caller.identity] > kept
