@@ -9,7 +9,7 @@ use axum::http::uri::Authority;
 use axum::http::{Request, Version};
 use derive_more::Display;
 use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tracing::info;
@@ -17,8 +17,7 @@ use tracing::info;
 use crate::unix_user::UnixUser;
 
 /// Clients that a node without identities admits besides its own user and root.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Debug, Clone, PartialEq, Eq, Display, SerializeDisplay, DeserializeFromStr)]
 pub enum Admit {
     /// `user:ada`: a user of this machine, by name or number.
     #[display("user:{_0}")]
@@ -197,20 +196,6 @@ impl FromStr for Admit {
                     .map_err(|_| AdmitError(text.into()))
             }
         }
-    }
-}
-
-impl TryFrom<String> for Admit {
-    type Error = AdmitError;
-
-    fn try_from(text: String) -> Result<Self, AdmitError> {
-        text.parse()
-    }
-}
-
-impl From<Admit> for String {
-    fn from(entry: Admit) -> Self {
-        entry.to_string()
     }
 }
 

@@ -1,12 +1,15 @@
 use derive_more::Display;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_with::SerializeDisplay;
 
 /// A file's permissions, written as for `chmod`: `0600`
 /// or `660`, three octal digits after an optional `0`.
-#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[derive(
+    derive_more::Debug, Clone, Copy, PartialEq, Eq, Display, SerializeDisplay, Deserialize,
+)]
 #[display("{_0:04o}")]
 #[debug("{self}")]
-#[serde(try_from = "String", into = "String")]
+#[serde(try_from = "String")]
 pub struct FileMode(u32);
 
 impl FileMode {
@@ -34,12 +37,6 @@ impl TryFrom<String> for FileMode {
     }
 }
 
-impl From<FileMode> for String {
-    fn from(mode: FileMode) -> Self {
-        mode.to_string()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -56,7 +53,7 @@ mod tests {
 
     #[test]
     fn a_mode_is_written_as_it_is_read() {
-        let text = String::from(FileMode(0o660));
+        let text = FileMode(0o660).to_string();
         assert_eq!(text, "0660");
         assert_eq!(FileMode::try_from(text), Ok(FileMode(0o660)));
     }
