@@ -52,17 +52,13 @@ function parse(text: string): Address | undefined {
   const parts = place && PLACE.exec(place.replace(/^\d+$/, ":$&"))?.groups;
   if (!parts) return undefined;
   const host = parts.host.toLowerCase() || LOOPBACK;
-  if (NUMERIC_HOST.test(host) && urlOf(`http://${host}`)?.hostname !== host) return undefined;
-  const url = urlOf(`${scheme}://${host}:${parts.port ?? ""}${path}`);
+  if (NUMERIC_HOST.test(host) && URL.parse(`http://${host}`)?.hostname !== host) return undefined;
+  const url = URL.parse(`${scheme}://${host}:${parts.port ?? ""}${path}`);
   if (!url) return undefined;
   if (!isWebSocket(url)) url.port ||= String(DEFAULT_PORT);
   if (!login) return { url };
   const [user, ...password] = login.split(":").map(unescape);
   return { url, credentials: password.length > 0 ? { user, password: password.join(":") } : { user } };
-}
-
-function urlOf(text: string): URL | undefined {
-  return URL.canParse(text) ? new URL(text) : undefined;
 }
 
 /** Unlike `decodeURIComponent`, this accepts a password with a percent sign that escapes nothing. */

@@ -51,10 +51,7 @@ export function bookmarkFor(topic: string, queue: string | undefined, start: Sta
   throw invalid(`\`since\` and \`last\` cannot be used with ${obstacle}`);
 }
 
-export function checkedStart(start: StartOptions): StartOptions {
-  // Storage in a browser returns null for a cursor that was never saved.
-  const since = start.since ?? undefined;
-  const { last } = start;
+export function checkedStart({ since, last }: StartOptions): StartOptions {
   if (since !== undefined && !(typeof since === "string" && /^[!-\-/-~]{1,1000}$/.test(since)))
     throw invalid(`${JSON.stringify(since)} is not a cursor: pass that of a message or a subscription`);
   if (last !== undefined && !(Number.isSafeInteger(last) && last >= 0))

@@ -7,7 +7,6 @@ import { waitingFor } from "./handlers.js";
 import type { Requests } from "./requests.js";
 import { sleep, startTimer, stopTimer, type Timer } from "./runtime.js";
 import { Chunk, follow, type FollowOptions } from "./streams.js";
-import { onAbort } from "./waiting.js";
 import { decodeBytes } from "./wire.js";
 
 export interface JobFollowOptions extends FollowOptions {
@@ -92,8 +91,7 @@ async function* followUntilReplaced(
   options: FollowOptions,
 ): AsyncGenerator<Chunk, void, undefined> {
   const reading = new AbortController();
-  const { signal } = reading;
-  const stopListening = onAbort(options.signal, (reason) => reading.abort(reason));
+  const signal = options.signal ? AbortSignal.any([options.signal, reading.signal]) : reading.signal;
   let timer: Timer | undefined;
   const check = async () => {
     const fired = timer;
@@ -113,7 +111,6 @@ async function* followUntilReplaced(
     }
   } finally {
     stopTimer(timer);
-    stopListening();
     reading.abort();
   }
 }

@@ -15,10 +15,7 @@ interface Entry<T> {
   next: Entry<T> | undefined;
 }
 
-interface Reader<T> {
-  resolve(result: IteratorResult<T, undefined>): void;
-  reject(error: unknown): void;
-}
+type Reader<T> = Omit<PromiseWithResolvers<IteratorResult<T, undefined>>, "promise">;
 
 /**
  * Holds up to `itemsMax` items and `bytesMax` bytes. Beyond that it drops the oldest items, and reports their number
@@ -104,25 +101,16 @@ export class Mailbox<T> {
   }
 
   #waitWithin(options: CallOptions): Promise<IteratorResult<T, undefined>> {
-    return new Promise((resolve, reject) => {
-      const timedOut = () => new TimeoutError("timeout", `nothing has arrived within ${options.timeout} ms`);
-      const endSupervision = supervise(options, timedOut, (reason) => {
-        const position = this.#readers.indexOf(reader);
-        if (position >= 0) this.#readers.splice(position, 1);
-        reader.reject(reason);
-      });
-      const reader: Reader<T> = {
-        resolve(result) {
-          endSupervision();
-          resolve(result);
-        },
-        reject(error) {
-          endSupervision();
-          reject(error);
-        },
-      };
-      this.#readers.push(reader);
+    const reader = Promise.withResolvers<IteratorResult<T, undefined>>();
+    const timedOut = () => new TimeoutError("timeout", `nothing has arrived within ${options.timeout} ms`);
+    const endSupervision = supervise(options, timedOut, (reason) => {
+      const position = this.#readers.indexOf(reader);
+      if (position >= 0) this.#readers.splice(position, 1);
+      reader.reject(reason);
     });
+    this.#readers.push(reader);
+    reader.promise.then(endSupervision, endSupervision);
+    return reader.promise;
   }
 
   #handOver(item: T): IteratorResult<T, undefined> {

@@ -55,13 +55,6 @@ export function supervise(
   };
 }
 
-/** Listens to the signal, and returns the function that ends this. Throws if the signal has already aborted. */
-export function onAbort(signal: AbortSignal | undefined, callback: (reason: unknown) => void): () => void {
-  signal?.throwIfAborted();
-  const callbacks = signal && callbacksOf(signal).add(callback);
-  return () => void callbacks?.delete(callback);
-}
-
 /** Stops waiting for the promise when the signal aborts. */
 export function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
   return new Promise((resolve, reject) => {
