@@ -134,7 +134,8 @@ export class Agent implements AsyncDisposable {
 
   /** Subscribes to a topic or pattern, and returns when every node knows the new member and its metadata. */
   async join(topic: string, options: Input<JoinOptions> = {}): Promise<Subscription> {
-    return Subscription.join(this.#connection, this.#barrier, topic, read.joinOptions(options));
+    const given = read.joinOptions(options);
+    return new Subscription(this.#connection, this.#barrier, topic, given).start(given);
   }
 
   /** Lists the other agents' subscriptions that overlap a topic or pattern. */
@@ -149,7 +150,8 @@ export class Agent implements AsyncDisposable {
 
   /** Follows the members of a topic or pattern. Returns when the watch has the present ones. */
   async watch(topic: string, options: Input<WatchOptions> = {}): Promise<Watch> {
-    return Watch.start(this.#connection, topic, read.watchOptions(options));
+    const given = read.watchOptions(options);
+    return new Watch(this.#connection, topic, given).start(given);
   }
 
   /** Waits until the agent is the only holder of a topic. Release the claim, for example with `await using`. */
@@ -318,7 +320,9 @@ export class Agent implements AsyncDisposable {
   worker(pattern: string, options: Input<WorkerOptions>, handler: JobHandler): Promise<Worker>;
   async worker(pattern: string, ...rest: [JobHandler] | [Input<WorkerOptions>, JobHandler]): Promise<Worker> {
     const [options, handler] = rest.length === 1 ? [{}, rest[0]] : rest;
-    return Worker.start(this.#connection, this.#runningJobs, pattern, read.workerOptions(options), handler);
+    const given = read.workerOptions(options);
+    given.signal?.throwIfAborted();
+    return new Worker(this.#connection, this.#runningJobs, pattern, handler, given.slots).start(given);
   }
 
   /** Calls the function for tokens now, and returns when the rights of the new signed token apply. */

@@ -48,6 +48,8 @@ export class Link {
   readonly observers = new Set<Observer>();
   /** Resolves when the link has closed for good, with the cause unless the program has closed it. */
   readonly ended: Promise<TidingsError | undefined>;
+  /** Whether the agent reconnects. The node then keeps its work for the next connection, which resumes that work. */
+  readonly canResume: boolean;
   /** Numbers the connections. A reply subject of the node has a meaning only on the connection that got it. */
   #epoch = 0;
   /** The node's INFO at the start of the connection. The client forgets it while there is no connection. */
@@ -68,13 +70,12 @@ export class Link {
   #settledCount = 0;
   /** The operations that wait for the link, in their order. Each owner bounds its own, by a timeout or by size. */
   readonly #waiting = new Set<() => void>();
-  readonly #mayReconnect: boolean;
   readonly #hasOpenRequests: () => boolean;
 
   constructor(client: nats.NatsConnection, mayReconnect: boolean, hasOpenRequests: () => boolean) {
     this.client = client;
     this.#info = client.info;
-    this.#mayReconnect = mayReconnect;
+    this.canResume = mayReconnect;
     this.#hasOpenRequests = hasOpenRequests;
     this.#watchInput();
     this.ended = this.#followStatus();
@@ -82,11 +83,6 @@ export class Link {
 
   get node(): string {
     return this.#info?.server_name ?? "";
-  }
-
-  /** Whether the node keeps the agent's work for its next connection, and resumes the work of earlier connections. */
-  get canResume(): boolean {
-    return this.#mayReconnect;
   }
 
   get epoch(): number {
@@ -118,7 +114,7 @@ export class Link {
 
   /** Whether the agent should leave its draining node, but has not begun to move. */
   get isLingering(): boolean {
-    return this.#mayReconnect && this.#isReady && this.isDraining;
+    return this.canResume && this.#isReady && this.isDraining;
   }
 
   /** The number of messages that were posted on this connection, and that no flush has confirmed. */
@@ -293,7 +289,7 @@ export class Link {
       return this.#isUp && this.#epoch === epoch;
     };
     const isBusy = () => this.isBusy;
-    if (!this.#mayReconnect || this.client.getServers().length < 2) return;
+    if (!this.canResume || this.client.getServers().length < 2) return;
     if (!(await waitWhile(isBusy)) || !this.#isReady) return;
     this.#isReady = false;
     const deadline = performance.now() + MOVE_GRACE_MS;

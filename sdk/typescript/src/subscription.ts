@@ -52,30 +52,9 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
   #everywhere = false;
   #isRestoring = false;
 
-  /** @internal */
-  static async join(
-    connection: Connection,
-    barrier: Barrier,
-    topic: string,
-    options: JoinOptions,
-  ): Promise<Subscription> {
-    const subscription = new Subscription(connection, barrier, topic, options);
-    const { metadata = "" } = subscription.#listener;
-    try {
-      await subscription.#announce((signal) => subscription.#confirm(signal, metadata), options);
-    } catch (error) {
-      subscription.#end();
-      throw error;
-    }
-    return subscription;
-  }
-
-  private constructor(
-    connection: Connection,
-    barrier: Barrier,
-    topic: string,
-    { metadata, queue, since, last, onGap, backlogMax, backlogBytesMax }: JoinOptions,
-  ) {
+  /** @internal Subscribes. `start` waits for the nodes. */
+  constructor(connection: Connection, barrier: Barrier, topic: string, options: JoinOptions) {
+    const { metadata, queue, onGap, backlogMax, backlogBytesMax } = options;
     this.topic = checked(topic);
     // Both names are part of one line of the protocol.
     if (queue !== undefined) checked(topic + checked(queue, "queue group"), "topic with its queue group");
@@ -84,7 +63,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     this.#barrier = barrier;
     this.#reportGap = (reason, count) => connection.reportGap(onGap, { topic, reason, count });
     this.#mailbox = new Mailbox((dropped) => this.#reportGap("overflow", dropped), backlogMax, backlogBytesMax);
-    const bookmark = bookmarkFor(topic, queue, { since, last });
+    const bookmark = bookmarkFor(topic, queue, options);
     this.#bookmark = bookmark;
     this.#cursor = bookmark?.cursor;
     this.#mailbox.onTaken = (message) => {
@@ -108,6 +87,18 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     };
     connection.listen(this.#listener);
     connection.link.observers.add(this.#observer);
+  }
+
+  /** @internal */
+  async start(options: JoinOptions): Promise<this> {
+    const { metadata = "" } = this.#listener;
+    try {
+      await this.#announce((signal) => this.#confirm(signal, metadata), options);
+    } catch (error) {
+      this.#end();
+      throw error;
+    }
+    return this;
   }
 
   /** Whether all live nodes have confirmed the membership. It is false if the agent's role may not ask them. */

@@ -45,19 +45,8 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
   #silence: Timer | undefined;
 
   /** @internal */
-  static async start(connection: Connection, topic: string, options: WatchOptions): Promise<Watch> {
-    const watch = new Watch(connection, checked(topic), options);
-    try {
-      await watch.#start(options);
-    } catch (error) {
-      watch.close();
-      throw error;
-    }
-    return watch;
-  }
-
-  private constructor(connection: Connection, topic: string, { onGap }: WatchOptions) {
-    this.#topic = topic;
+  constructor(connection: Connection, topic: string, { onGap }: WatchOptions) {
+    this.#topic = checked(topic);
     this.#connection = connection;
     this.#mailbox = new Mailbox((count) => connection.reportGap(onGap, { topic, reason: "overflow", count }));
     this.#observer = {
@@ -67,6 +56,17 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
       closed: (error) => this.#end(error),
     };
     connection.link.observers.add(this.#observer);
+  }
+
+  /** @internal Returns when the watch has the present members. */
+  async start(options: CallOptions): Promise<this> {
+    try {
+      await this.#subscribe(options);
+    } catch (error) {
+      this.close();
+      throw error;
+    }
+    return this;
   }
 
   /** The present members, including the agent's own. They may be ahead of the events that you have read. */
@@ -98,7 +98,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     this.close();
   }
 
-  async #start(options: CallOptions): Promise<void> {
+  async #subscribe(options: CallOptions): Promise<void> {
     const { requests } = this.#connection;
     await requests.repeat(`the watch of ${this.#topic}`, options, async (signal) => {
       this.#dropListener();
@@ -151,7 +151,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     this.#dropListener();
     if (this.#isStarting) return this.#failStart?.(cause);
     this.#isStarting = true;
-    this.#start({ timeout: Infinity, signal: this.#closed.signal }).catch((error: Error) => {
+    this.#subscribe({ timeout: Infinity, signal: this.#closed.signal }).catch((error: Error) => {
       // If the agent has closed, the observer ends the watch.
       if (!this.#connection.link.client.isClosed()) this.#end(error);
     });

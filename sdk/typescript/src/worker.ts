@@ -474,43 +474,14 @@ export class Worker implements AsyncDisposable {
   #hasStarted = false;
   #unsubscribed: Promise<void> | undefined;
 
-  /** @internal */
-  static async start(
-    connection: Connection,
-    jobs: RunningJobs,
-    pattern: string,
-    options: WorkerOptions,
-    handler: JobHandler,
-  ): Promise<Worker> {
-    options.signal?.throwIfAborted();
-    const worker = new Worker(connection, jobs, checked(pattern), options.slots ?? 1, handler);
-    try {
-      await connection.requests.repeat(`the worker for ${pattern}`, options, (signal) =>
-        connection.requests.ping({ signal }),
-      );
-      if (worker.#refusal) throw worker.#refusal;
-    } catch (error) {
-      void worker.stop();
-      throw error;
-    }
-    worker.#hasStarted = true;
-    await worker.#replaceEarlier(options.replace);
-    return worker;
-  }
-
-  private constructor(
-    connection: Connection,
-    jobs: RunningJobs,
-    pattern: string,
-    slotCount: number,
-    handler: JobHandler,
-  ) {
+  /** @internal Subscribes. `start` waits for the node's answer. */
+  constructor(connection: Connection, jobs: RunningJobs, pattern: string, handler: JobHandler, slotCount = 1) {
+    this.#pattern = checked(pattern);
     if (!Number.isSafeInteger(slotCount) || slotCount < 1)
       throw invalid(`slots must be a whole number from 1 on, not ${slotCount}`);
     if (typeof handler !== "function") throw invalid("a worker needs a function that handles its jobs");
     const slots = (this.#slots = new Slots(pattern, slotCount));
     this.connection = connection;
-    this.#pattern = pattern;
     this.#handler = handler;
     this.#listener = {
       subject: `$TIDINGS.job.work.${slotCount}.${pattern}`,
@@ -530,6 +501,21 @@ export class Worker implements AsyncDisposable {
     jobs.listen();
     connection.listen(this.#listener);
     workers.add(this);
+  }
+
+  /** @internal */
+  async start(options: WorkerOptions): Promise<this> {
+    const { requests } = this.connection;
+    try {
+      await requests.repeat(`the worker for ${this.#pattern}`, options, (signal) => requests.ping({ signal }));
+      if (this.#refusal) throw this.#refusal;
+    } catch (error) {
+      void this.stop();
+      throw error;
+    }
+    this.#hasStarted = true;
+    await this.#replaceEarlier(options.replace);
+    return this;
   }
 
   /** Takes no more jobs, and returns when the running ones have ended. A handler must therefore not wait for it. */
