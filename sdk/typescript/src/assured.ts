@@ -1,5 +1,6 @@
 /** Messages whose publisher learns the outcome for each member, and questions to all members. */
 
+import type { Msg } from "@nats-io/transport-node";
 import type { Outcomes as OutcomesAnswer } from "./answers.js";
 import type { Connection } from "./connection.js";
 import type { Recipient } from "./directory.js";
@@ -80,21 +81,16 @@ export async function askAll(
 ): Promise<Answers> {
   const answers = new Map<string, Message>();
   let outcomes: Outcome[] | undefined;
+  const take = (answer: Msg) => {
+    const from = headersOf(answer)?.last("Tidings-From");
+    if (from) answers.set(from, answers.get(from) ?? new Message(answer, connection));
+    else if (isListOfOutcomes(answer.string())) outcomes = outcomesOf(topic, parseAnswer(answer)).members;
+    // An answer may arrive after the report of its acknowledgement.
+    return outcomes?.every(({ member, outcome }) => outcome !== "acknowledged" || answers.has(member.id)) || undefined;
+  };
+  const request = requestOptions(connection, options, "answered");
   try {
-    await connection.requests.exchange(
-      checked(topic),
-      encode(payload),
-      requestOptions(connection, options, "answered"),
-      (answer) => {
-        const from = headersOf(answer)?.last("Tidings-From");
-        if (from) answers.set(from, answers.get(from) ?? new Message(answer, connection));
-        else if (isListOfOutcomes(answer.string())) outcomes = outcomesOf(topic, parseAnswer(answer)).members;
-        // An answer may arrive after the report of its acknowledgement.
-        return (
-          outcomes?.every(({ member, outcome }) => outcome !== "acknowledged" || answers.has(member.id)) || undefined
-        );
-      },
-    );
+    await connection.requests.exchange(checked(topic), encode(payload), request, take);
   } catch (error) {
     if (!(outcomes && error instanceof TimeoutError)) throw error;
   }

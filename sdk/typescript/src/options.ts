@@ -1,26 +1,10 @@
 /** Reads the options of public calls, so that none is ignored or changes its meaning. */
 
-import type { AskOptions, PublishOptions } from "./agent.js";
-import type { AskAllOptions, AssuredOptions } from "./assured.js";
-import type { ClaimOptions } from "./claims.js";
-import type { ConnectOptions } from "./dial.js";
-import type { MembersOptions } from "./directory.js";
 import { tagOf } from "./encoding.js";
 import { invalid } from "./errors.js";
-import type { HistoryOptions, KeepHistoryOptions } from "./history.js";
-import type { JobFollowOptions } from "./job-output.js";
-import type { ChangeJobsOptions, JobsOptions, SubmitOptions } from "./jobs.js";
-import type { ReplyOptions } from "./message.js";
+import type * as api from "./index.js";
 import { inspect } from "./runtime.js";
-import type { RunOptions } from "./shutdown.js";
-import type { FindStreamOptions, StopStreamOptions } from "./stream-names.js";
-import type { StreamOptions } from "./stream-writer.js";
-import type { FollowNamedOptions, FollowOptions } from "./streams.js";
-import type { JoinOptions } from "./subscription.js";
-import type { CallOptions } from "./waiting.js";
-import type { WatchOptions } from "./watch.js";
 import { checkText } from "./wire.js";
-import type { WorkerOptions } from "./worker.js";
 
 /** Options as the calls accept them, where `null` counts as not given. */
 export type Input<T> = { [Name in keyof T]: InputOf<Name, T[Name]> } | null;
@@ -45,7 +29,7 @@ function optionsWith<T extends object>(readers: Readers<T>): (given: Input<T> | 
     if (given === undefined || given === null) return {} as T;
     const tag = tagOf(given);
     // A controller has the shape of options with a signal.
-    if (tag === "AbortController") given = { signal: (given as CallOptions).signal } as Input<T> & object;
+    if (tag === "AbortController") given = { signal: (given as api.CallOptions).signal } as Input<T> & object;
     else if (tag !== "Object")
       throw invalid(`the options must be an object with fields such as ${listOf(known)}, not of type ${tag}`);
     // Most calls need no copy, which matters for those that are made for each message.
@@ -97,16 +81,16 @@ const headers: Reader = (value) => {
   return record;
 };
 
-const CALL: Readers<CallOptions> = { timeout: asGiven, signal: asGiven };
-const ASK: Readers<AskOptions> = { headers, to: asGiven, ...CALL };
-const ASK_ALL: Readers<AskAllOptions> = { headers, minMembers: text, ...CALL };
-const FOLLOW: Readers<FollowOptions> = { offset: asGiven, onGap: asGiven, signal: asGiven };
-const HISTORY: Readers<HistoryOptions> = { since: asGiven, last: asGiven, onGap: asGiven, ...CALL };
+const CALL: Readers<api.CallOptions> = { timeout: asGiven, signal: asGiven };
+const ASK: Readers<api.AskOptions> = { headers, to: asGiven, ...CALL };
+const ASK_ALL: Readers<api.AskAllOptions> = { headers, minMembers: text, ...CALL };
+const FOLLOW: Readers<api.FollowOptions> = { offset: asGiven, onGap: asGiven, signal: asGiven };
+const HISTORY: Readers<api.HistoryOptions> = { since: asGiven, last: asGiven, onGap: asGiven, ...CALL };
 
-export const callOptions = optionsWith<CallOptions>(CALL);
-export const runOptions = optionsWith<RunOptions>({ grace: asGiven });
+export const callOptions = optionsWith<api.CallOptions>(CALL);
+export const runOptions = optionsWith<api.RunOptions>({ grace: asGiven });
 
-export const connectOptions = optionsWith<ConnectOptions>({
+export const connectOptions = optionsWith<api.ConnectOptions>({
   servers: asGiven,
   name: asGiven,
   scope: text,
@@ -145,17 +129,17 @@ export const connectOptions = optionsWith<ConnectOptions>({
   waitOnFirstConnect: asGiven,
 });
 
-export const publishOptions = optionsWith<PublishOptions & { confirm?: boolean }>({
+export const publishOptions = optionsWith<api.PublishOptions & { confirm?: boolean }>({
   keep: flagOrMilliseconds,
   confirm: asGiven,
   ...ASK,
 });
-export const askOptions = optionsWith<AskOptions>(ASK);
-export const askAllOptions = optionsWith<AskAllOptions>(ASK_ALL);
-export const assuredOptions = optionsWith<AssuredOptions>({ waitFor: text, ...ASK_ALL });
-export const replyOptions = optionsWith<ReplyOptions>({ headers, confirm: asGiven, ...CALL });
+export const askOptions = optionsWith<api.AskOptions>(ASK);
+export const askAllOptions = optionsWith<api.AskAllOptions>(ASK_ALL);
+export const assuredOptions = optionsWith<api.AssuredOptions>({ waitFor: text, ...ASK_ALL });
+export const replyOptions = optionsWith<api.ReplyOptions>({ headers, confirm: asGiven, ...CALL });
 
-export const joinOptions = optionsWith<JoinOptions>({
+export const joinOptions = optionsWith<api.JoinOptions>({
   metadata: asGiven,
   queue: asGiven,
   waitForAll: asGiven,
@@ -163,11 +147,11 @@ export const joinOptions = optionsWith<JoinOptions>({
   backlogBytesMax: asGiven,
   ...HISTORY,
 });
-export const membersOptions = optionsWith<MembersOptions>({ includeSelf: asGiven, ...CALL });
-export const watchOptions = optionsWith<WatchOptions>({ onGap: asGiven, ...CALL });
-export const historyOptions = optionsWith<HistoryOptions>(HISTORY);
-export const keepHistoryOptions = optionsWith<KeepHistoryOptions>({ last: asGiven, time: milliseconds, ...CALL });
-export const claimOptions = optionsWith<ClaimOptions>({
+export const membersOptions = optionsWith<api.MembersOptions>({ includeSelf: asGiven, ...CALL });
+export const watchOptions = optionsWith<api.WatchOptions>({ onGap: asGiven, ...CALL });
+export const historyOptions = optionsWith<api.HistoryOptions>(HISTORY);
+export const keepHistoryOptions = optionsWith<api.KeepHistoryOptions>({ last: asGiven, time: milliseconds, ...CALL });
+export const claimOptions = optionsWith<api.ClaimOptions>({
   ttl: asGiven,
   minNodes: asGiven,
   wait: asGiven,
@@ -176,19 +160,19 @@ export const claimOptions = optionsWith<ClaimOptions>({
   ...CALL,
 });
 
-export const streamOptions = optionsWith<StreamOptions>({
+export const streamOptions = optionsWith<api.StreamOptions>({
   name: asGiven,
   wait: asGiven,
   once: asGiven,
   waitForReader: asGiven,
   ...CALL,
 });
-export const followOptions = optionsWith<FollowOptions>(FOLLOW);
-export const followNamedOptions = optionsWith<FollowNamedOptions>({ wait: asGiven, after: asGiven, ...FOLLOW });
-export const findStreamOptions = optionsWith<FindStreamOptions>({ wait: asGiven, after: asGiven, ...CALL });
-export const stopStreamOptions = optionsWith<StopStreamOptions>({ id: asGiven, ...CALL });
+export const followOptions = optionsWith<api.FollowOptions>(FOLLOW);
+export const followNamedOptions = optionsWith<api.FollowNamedOptions>({ wait: asGiven, after: asGiven, ...FOLLOW });
+export const findStreamOptions = optionsWith<api.FindStreamOptions>({ wait: asGiven, after: asGiven, ...CALL });
+export const stopStreamOptions = optionsWith<api.StopStreamOptions>({ id: asGiven, ...CALL });
 
-export const submitOptions = optionsWith<SubmitOptions>({
+export const submitOptions = optionsWith<api.SubmitOptions>({
   headers,
   key: text,
   serial: text,
@@ -206,7 +190,7 @@ export const submitOptions = optionsWith<SubmitOptions>({
   tiedTo: asGiven,
   ...CALL,
 });
-export const jobsOptions = optionsWith<JobsOptions>({
+export const jobsOptions = optionsWith<api.JobsOptions>({
   state: asGiven,
   serial: text,
   parent: asGiven,
@@ -214,11 +198,11 @@ export const jobsOptions = optionsWith<JobsOptions>({
   limit: asGiven,
   ...CALL,
 });
-export const changeJobsOptions = optionsWith<ChangeJobsOptions>({
+export const changeJobsOptions = optionsWith<api.ChangeJobsOptions>({
   state: asGiven,
   dryRun: asGiven,
   keepSchedules: asGiven,
   ...CALL,
 });
-export const jobFollowOptions = optionsWith<JobFollowOptions>({ attempt: asGiven, ...FOLLOW });
-export const workerOptions = optionsWith<WorkerOptions>({ slots: asGiven, replace: asGiven, ...CALL });
+export const jobFollowOptions = optionsWith<api.JobFollowOptions>({ attempt: asGiven, ...FOLLOW });
+export const workerOptions = optionsWith<api.WorkerOptions>({ slots: asGiven, replace: asGiven, ...CALL });

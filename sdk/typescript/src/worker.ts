@@ -198,11 +198,6 @@ export class Job extends Envelope {
   }
 
   /** @internal */
-  postpone(delay: number): void {
-    this.answer(".release", "", encodeHeaders(undefined, { "Tidings-After": duration(delay) }));
-  }
-
-  /** @internal */
   detach(): void {
     this.#wasDetached = true;
     if (this.#resumption) this.#connection.drop(this.#resumption);
@@ -339,7 +334,8 @@ export class RunningJobs implements Observer {
       else answerResult(job, result);
     } catch (error) {
       if (this.#isClosing) job.answer(".release", "");
-      else if (error instanceof RetryAfter) job.postpone(error.delay);
+      else if (error instanceof RetryAfter)
+        job.answer(".release", "", encodeHeaders({ "Tidings-After": duration(error.delay) }));
       // systemd and terminals also send their signal to the handler's child processes.
       else answerFailure(job, error, this.#isFinishing ? ".release" : ".fail");
     } finally {
