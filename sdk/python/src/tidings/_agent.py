@@ -223,13 +223,9 @@ class Agent:
     async def get(self, topic: str, *, timeout: float | None = None) -> Message | None:
         """Returns the kept message of a topic, or None if it has none."""
         connection = self._connection
-        subject = f"$TIDINGS.get.{checked_name(topic)}"
-
-        async def attempt(deadline: float) -> Message:
-            return Message(connection, topic, "", *await connection.request(subject, b"", b"", deadline))
-
+        request = functools.partial(connection.request, f"$TIDINGS.get.{checked_name(topic)}", b"", b"")
         try:
-            return await connection.repeating(attempt, connection.deadline(timeout))
+            return Message(connection, topic, "", *await connection.repeating(request, connection.deadline(timeout)))
         except UnknownTargetError:
             return None
 

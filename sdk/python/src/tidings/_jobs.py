@@ -1,8 +1,10 @@
 """Jobs, as their submitters and observers see them."""
 
 import asyncio
+import functools
 import math
 import os
+from collections.abc import Awaitable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Literal, Self
@@ -202,7 +204,8 @@ class JobHandle:
             await asyncio.sleep(0.01)
 
     async def info(self, *, timeout: float | None = None) -> JobInfo:
-        return JobInfo._of(await self._connection.looking_up(self._get, self._connection.deadline(timeout)))
+        get = functools.partial(self._connection.call, f"$TIDINGS.job.get.{self.id}", b"", b"")
+        return JobInfo._of(await self._connection.looking_up(get, self._connection.deadline(timeout)))
 
     async def cancel(self, *, timeout: float | None = None) -> JobInfo:
         return await self._change("cancel", timeout)
@@ -224,9 +227,6 @@ class JobHandle:
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.id!r})"
-
-    async def _get(self, deadline: float) -> Any:
-        return await self._connection.call(f"$TIDINGS.job.get.{self.id}", b"", b"", deadline)
 
     async def _change(self, verb: str, timeout: float | None) -> JobInfo:
         deadline = self._connection.deadline(timeout)
@@ -270,19 +270,17 @@ async def submit(
     connection: Connection, subject: str, data: bytes, headers: bytes, needs_key: bool, deadline: float
 ) -> SubmittedJob:
     """Repeats a submission until it is stored. A key or the name of a schedule makes that safe."""
-    repeated = block = headers
+    first = repeated = headers
     if needs_key:
         repeated = with_header(headers, "Tidings-Key", os.urandom(16).hex())
         # This spares the search on other nodes. After the first attempt, one of them may have the job.
-        block = with_header(repeated, "Tidings-Key-Is-New", "true")
+        first = with_header(repeated, "Tidings-Key-Is-New", "true")
+    blocks = iter([first])
 
-    async def attempt(deadline: float) -> Any:
-        nonlocal block
-        sent = block
-        block = repeated
-        return await connection.call(subject, data, sent, deadline)
+    def attempt(deadline: float) -> Awaitable[_answers.JobReceipt]:
+        return connection.call(subject, data, next(blocks, repeated), deadline)
 
-    receipt: _answers.JobReceipt = await connection.repeating(attempt, deadline)
+    receipt = await connection.repeating(attempt, deadline)
     if needs_key:
         receipt["duplicate"] = False  # Only this call can have stored the job before.
     return SubmittedJob(connection, receipt)

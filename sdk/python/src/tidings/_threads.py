@@ -2,9 +2,10 @@
 
 import asyncio
 import contextlib
+import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, Future
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -33,7 +34,15 @@ async def joining_threads() -> AsyncIterator[None]:
         raise
 
 
-def run_into(call: Future[T], function: Callable[..., T], *arguments: object) -> None:
+def start_daemon(name: str, function: Callable[..., T], *arguments: object) -> Future[T]:
+    """Calls a function in the present context, in a thread of its own that does not keep the process alive."""
+    call: Future[T] = Future()
+    in_context = (copy_context().run, function, *arguments)
+    threading.Thread(target=_run_into, args=(call, *in_context), name=name, daemon=True).start()
+    return call
+
+
+def _run_into(call: Future[T], function: Callable[..., T], *arguments: object) -> None:
     if call.set_running_or_notify_cancel():
         try:
             call.set_result(function(*arguments))
@@ -61,5 +70,5 @@ class _TrackingRunner:
         if executor:
             return tracked(executor.submit(func, *args))
         call: Future[T] = Future()
-        self._run(None, run_into, call, func, *args)
+        self._run(None, _run_into, call, func, *args)
         return tracked(call)

@@ -3,11 +3,8 @@
 import asyncio
 import atexit
 import contextlib
-import contextvars
 import functools
-import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar
 
@@ -15,7 +12,7 @@ import tidings
 
 from .. import _sigterm
 from .._agent import GRACE_SECONDS
-from .._threads import run_into
+from .._threads import start_daemon
 from ._jobs import Job, JobHandle, SubmittedJob, Worker, in_thread
 from ._loop import Loop
 from ._messages import Claim, Message, StreamReader, StreamWriter, Subscription, Watch
@@ -145,10 +142,7 @@ class _TokenInThread:
 
     def __call__(self) -> Awaitable[object]:
         # Executors refuse calls once the main thread has ended, although other threads may still use the agent.
-        call: Future[object] = Future()
-        arguments = (call, contextvars.copy_context().run, self.function)
-        threading.Thread(target=run_into, args=arguments, name="tidings token", daemon=True).start()
-        return asyncio.wrap_future(call)
+        return asyncio.wrap_future(start_daemon("tidings token", self.function))
 
 
 def _blocking_connect(open_agent: Callable[P, Awaitable[tidings.Agent]]) -> Callable[P, Agent]:

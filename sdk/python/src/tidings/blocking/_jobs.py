@@ -1,16 +1,14 @@
 """Jobs, and workers whose handlers run in threads."""
 
 import asyncio
-import contextvars
 import functools
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Any, Self, TypeVar, overload
 
 import tidings
 
-from .._threads import run_into, tracked
+from .._threads import start_daemon, tracked
 from .._workers import JobHandler, calling_handler
 from ._wrapper import Reader, Wrapper, blocking, returning
 
@@ -105,9 +103,7 @@ def in_thread(handler: Callable[[Job], object]) -> JobHandler:
     @functools.wraps(handler)
     async def run(inner: tidings.Job) -> object:
         job = Job(inner)
-        call: Future[object] = Future()
-        arguments = (call, contextvars.copy_context().run, work, job, asyncio.current_task())
-        threading.Thread(target=run_into, args=arguments, name=f"tidings job {job.id}", daemon=True).start()
+        call = start_daemon(f"tidings job {job.id}", work, job, asyncio.current_task())
         try:
             return await tracked(call)
         except asyncio.CancelledError:
