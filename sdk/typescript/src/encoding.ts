@@ -14,12 +14,6 @@ const BYTE_VIEWS = ["Uint8Array", "Uint8ClampedArray", "DataView"];
 
 const strictDecoder = new TextDecoder("utf-8", { fatal: true });
 
-/** The parts of `JSON` that work with the text of a number. TypeScript does not declare them yet. */
-const exactJson = JSON as unknown as {
-  rawJSON(text: string): object;
-  parse(text: string, revive: (key: string, value: unknown, context: { source: string }) => unknown): unknown;
-};
-
 /** Bytes and text are sent as they are, `undefined` as an empty payload, and any other value as JSON. */
 export function encode(payload: unknown): Encoded {
   if (typeof payload === "string") return wellFormed(payload);
@@ -70,8 +64,8 @@ export function fromJson(text: string): unknown {
   const value: unknown = JSON.parse(text);
   // A reviver makes the call several times slower.
   if (!mayHaveLargeNumber(value, 0)) return value;
-  return exactJson.parse(text, (_key, part, context) =>
-    typeof part === "number" && !isSmall(part) && /^-?\d+$/.test(context.source) ? BigInt(context.source) : part,
+  return JSON.parse(text, (_key, part, context) =>
+    typeof part === "number" && !isSmall(part) && /^-?\d+$/.test(context.source!) ? BigInt(context.source!) : part,
   );
 }
 
@@ -108,11 +102,11 @@ function plainOf(given: unknown, path: string[], outer: unknown[]): unknown {
 
   const value = convert(given);
   if (isPlain(value, 0)) return value;
-  if (typeof value === "bigint") return exactJson.rawJSON(String(value));
+  if (typeof value === "bigint") return JSON.rawJSON(String(value));
   if (typeof value === "number") {
     if (!Number.isFinite(value)) throw refusal(`is ${value}; send null or text instead`);
     // Without an exponent, receivers would take the rounded digits for an exact integer.
-    return exactJson.rawJSON(value.toExponential());
+    return JSON.rawJSON(value.toExponential());
   }
   if (typeof value !== "object" || value === null) throw refusal(`is a ${typeof value}; convert it, or leave it out`);
   const advice = Array.isArray(value) ? undefined : adviceFor(value);
