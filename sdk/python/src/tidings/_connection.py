@@ -92,7 +92,8 @@ class Observer:
         """New permissions forbid the subscription that gets all answers."""
 
     def _on_closed(self, error: TidingsError | None) -> None:
-        """The agent has closed, or has given up reconnecting with this error."""
+        """The agent has closed, or has given up reconnecting with this error. By default, that is a loss."""
+        self._on_lost()
 
     def _work(self) -> Sequence[asyncio.Future[Any]]:
         """Returns the work that the loss of the connection would interrupt."""

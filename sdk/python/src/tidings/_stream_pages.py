@@ -76,9 +76,6 @@ class _Push(Observer):
     def _on_inbox_refused(self) -> None:
         self._on_lost()
 
-    def _on_closed(self, error: TidingsError | None) -> None:
-        self._on_lost()
-
 
 class Pages:
     """The pages of one stream, across reconnects and outages of the stream's node."""

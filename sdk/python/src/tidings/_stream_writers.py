@@ -92,9 +92,6 @@ class _OpenStream(Observer):
     def _on_lost(self) -> None:
         self.end(DisconnectedError(f"the stream {self.id} was aborted, because its writer's connection has ended"))
 
-    def _on_closed(self, error: TidingsError | None) -> None:
-        self._on_lost()
-
 
 class StreamWriter:
     """Writes a stream. As a context manager it finishes the stream, or fails it after an exception."""

@@ -81,6 +81,3 @@ class TokenRenewal(Observer):
 
     async def _on_restored(self) -> None:
         self._restart()
-
-    def _on_closed(self, error: TidingsError | None) -> None:
-        self._on_lost()
