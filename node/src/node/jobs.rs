@@ -28,7 +28,7 @@ impl Node {
         identity: Option<Identity>,
     ) -> Result<Self, StartError> {
         let mut setup = Setup::on(Arc::new(SystemNet));
-        setup.jobs.is_guarded = true;
+        setup.is_guarded = true;
         Self::start_with(config, identity, setup).await
     }
 

@@ -39,7 +39,7 @@ use crate::features::calls::CallReceivers;
 use crate::features::claims::service::Claims;
 use crate::features::history::file::HistoryFile;
 #[cfg(feature = "jobs")]
-use crate::features::jobs::service::{Service, ServiceSetup};
+use crate::features::jobs::service::Service;
 use crate::features::mcp_changes::McpChanges;
 use crate::features::quorum::service::Quorum;
 use crate::features::streams::inbound_feeds::InboundFeeds;
@@ -126,7 +126,7 @@ impl Node {
         let (jobs, job_inputs) = Service::new(
             (&broker, &quorum),
             budget.account().accounts(),
-            setup.jobs,
+            setup.is_guarded,
             disk.clone(),
             &config.jobs,
             config.links.hold.get(),
@@ -277,8 +277,9 @@ impl Node {
 pub(super) struct Setup {
     pub(super) net: Arc<dyn Net>,
     pub(super) storage: Storage,
+    /// Whether schedules wait for a guard from the start.
     #[cfg(feature = "jobs")]
-    pub(super) jobs: ServiceSetup,
+    pub(super) is_guarded: bool,
 }
 
 /// Where jobs and history are stored. Without a directory or a disk, they are kept in memory.
@@ -294,7 +295,7 @@ impl Setup {
             net,
             storage: Storage::DataDirectory,
             #[cfg(feature = "jobs")]
-            jobs: ServiceSetup::default(),
+            is_guarded: false,
         }
     }
 }

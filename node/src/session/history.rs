@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use tidings_identity::NodeId;
+use tidings_identity::{NodeId, NodeRun};
 use tidings_membership::{MemberId, Pattern};
 use tokio::time::timeout;
 
 use super::errors::SubscribeError;
 use super::{Session, SessionState, SubscribeOptions};
 use crate::core::access::compiled_permissions::Target;
+use crate::features::everywhere::barriers::live_peers;
 use crate::features::history::cursor::Start;
 use crate::features::history::error::HistoryError;
 use crate::features::history::followers::Followers;
@@ -190,19 +191,12 @@ impl History {
 
     async fn tell_peers(&self, had_rule: bool) -> HistoryChange {
         let node = &self.0.node;
-        let peers = node.membership.view().nodes().into_iter();
-        let told = peers
-            .filter(|peer| peer.live && !peer.is_self)
-            .map(async |peer| {
-                let transport = node.transport.as_ref()?;
-                let telling = hand_over_map(
-                    &node.features.last_values.history,
-                    MapKind::History,
-                    transport,
-                    &peer.run,
-                );
-                (timeout(CONFIRM_MAX, telling).await != Ok(Some(true))).then_some(peer.run.node)
-            });
+        let map = &node.features.last_values.history;
+        let tell = async |peer: NodeRun| {
+            let telling = hand_over_map(map, MapKind::History, node.transport.as_ref()?, &peer);
+            (timeout(CONFIRM_MAX, telling).await != Ok(Some(true))).then_some(peer.node)
+        };
+        let told = live_peers(&node.membership.view()).into_iter().map(tell);
         HistoryChange {
             had_rule,
             unconfirmed: join_all(told).await.into_iter().flatten().collect(),

@@ -23,6 +23,7 @@ use super::page::{BYTES_MAX, Excerpt, Page};
 use super::record::{LogId, Origin};
 use super::store::LOGS_MAX;
 use super::wire::{Departures, Envelope, Reply};
+use crate::features::everywhere::barriers::live_peers;
 
 struct Exchange {
     histories: Arc<Histories>,
@@ -117,13 +118,8 @@ pub(crate) async fn run(histories: Arc<Histories>, transport: Transport, members
 
 impl Exchange {
     fn follow_view(&mut self, view: &View) {
-        let live = view
-            .nodes()
-            .into_iter()
-            .filter(|node| node.live && !node.is_self);
-        let live: BTreeMap<_, _> = live
-            .map(|node| (node.run.node, node.run.incarnation))
-            .collect();
+        let live = live_peers(view).into_iter();
+        let live: BTreeMap<_, _> = live.map(|run| (run.node, run.incarnation)).collect();
         let is_gone =
             |node: &NodeId, source: &mut Source| live.get(node) != Some(&source.origin.incarnation);
         let gone: Vec<_> = self.sources.extract_if(.., is_gone).collect();

@@ -44,13 +44,6 @@ pub(crate) struct Service {
     closed: SetOnce<()>,
 }
 
-/// The choices for a service that are not settings.
-#[derive(Default)]
-pub(crate) struct ServiceSetup {
-    /// Whether schedules wait for a guard from the start.
-    pub(crate) is_guarded: bool,
-}
-
 /// Ends all workers when it is dropped, so that none waits for ever on a node that has stopped.
 struct EndsWorkers<'a>(&'a Router);
 
@@ -67,7 +60,7 @@ impl Service {
     pub(crate) fn new(
         (broker, quorum): (&Arc<Broker>, &Arc<Quorum>),
         accounts: &Arc<Accounts>,
-        setup: ServiceSetup,
+        is_guarded: bool,
         disk: Option<Arc<dyn Disk>>,
         config: &JobsConfig,
         hold: Duration,
@@ -94,7 +87,7 @@ impl Service {
             close_by: SetOnce::new(),
             closed: SetOnce::new(),
         };
-        if setup.is_guarded {
+        if is_guarded {
             service.require_guard();
         }
         (Arc::new(service), inputs)
