@@ -273,6 +273,12 @@ impl Claims {
         if !earlier.believes(truth.at) {
             return Some("claim resumed too late");
         }
+        // A node revokes a claim whose holder is away too.
+        if self.connected_to(earlier.run, truth).count() < earlier.plan.min_nodes
+            && earlier.has_node(truth)
+        {
+            return Some("claim not resumed after a fault");
+        }
         let has_ticket = |run| {
             run == earlier.run
                 || self
