@@ -49,6 +49,7 @@ mod tests {
         let metrics = json!({
             "version": "9", "clients": 0, "waiting_bytes": 0, "published_per_s": 0,
             "delivered_per_s": 0, "dropped": {}, "of_a_later_version": 1,
+            "jobs_lacking_copies": 0, "open_streams": 0,
         });
         let links = [link("n1", "n3"), link("n2", "n1"), link("n2", "n3")];
         let json = json!({ "metrics": metrics, "links": links, "topics": [] }).to_string();
