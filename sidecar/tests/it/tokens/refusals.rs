@@ -34,6 +34,7 @@ async fn bad_tokens_are_refused_with_their_cause_and_lock_nobody_out() {
         ("ey.ey.ey".into(), "well-formed"),
         (token_with(json!({ "exp": null })), "`exp`"),
         (token_with(json!({ "exp": now() * 1000 })), "`exp`"),
+        (token_with(json!({ "iat": now() * 1000 })), "`iat`"),
         (token_with(json!({ "nbf": now() + 500 })), "not valid yet"),
         (token_with(json!({ "nbf": "tomorrow" })), "`nbf`"),
         (token_with(json!({ "aud": "billing" })), "`aud`"),

@@ -139,6 +139,10 @@ impl TokenContent {
         if expires_at <= now {
             return Err(TokenError::Expired);
         }
+        // Such a token would count as newer than every revocation.
+        if issued_at > Some(expires_at) {
+            return Err(LATE_ISSUE);
+        }
         let list = |name| claims.get(name).map(patterns).transpose();
         Ok(Self {
             user: rules.user(claims).ok_or(BAD_USER)?,
@@ -196,6 +200,8 @@ const BAD_START: TokenError = TokenError::Claim("`nbf` as a number of seconds si
 const BAD_ISSUE: TokenError = TokenError::Claim(
     "`iat` as a number of seconds since 1970, neither in the future nor more than a year ago",
 );
+const LATE_ISSUE: TokenError =
+    TokenError::Claim("`iat` as a number of seconds since 1970, and not after `exp`");
 const BAD_LOGIN: TokenError = TokenError::Claim("`sid` or `jti` as a string that is not empty");
 const BAD_USER: TokenError =
     TokenError::Claim("`sub` as a string that has 1 to 123 bytes when percent-encoded");

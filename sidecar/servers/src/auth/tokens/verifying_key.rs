@@ -262,9 +262,10 @@ fn on_curve(curve: &str, point: &[u8]) -> Option<VerifyingKey> {
 
 fn rsa(modulus: &[u8], exponent: &[u8]) -> Option<VerifyingKey> {
     // DER puts a zero before a number whose highest bit is set, and aws-lc refuses that zero.
-    let modulus = modulus.trim_prefix(&[0]);
+    let [modulus, exponent] = [modulus, exponent].map(|number| number.trim_prefix(&[0]));
+    let bits = modulus.len() * 8 - modulus.first()?.leading_zeros() as usize;
     let key = DecodingKey::from_rsa_raw_components(modulus, exponent);
-    let is_supported = (2_048..=8_192).contains(&(modulus.len() * 8));
+    let is_supported = (2_048..=8_192).contains(&bits);
     let fitting = &[RS256, RS384, RS512, PS256, PS384, PS512];
     is_supported.then(|| VerifyingKey::new(key, &[modulus, exponent].concat(), fitting))
 }

@@ -209,7 +209,9 @@ fn policy_check_warns_of_placeholders_and_weak_keys() {
 fn policy_check_says_what_a_key_lacks() {
     let set = set_of(&[&Signer::new("key")]);
     let private = json!({ "keys": [{ "kty": "oct", "k": "c2VjcmV0" }] });
+    let short = Signer::rsa("short").jwk(json!({ "n": format!("f{}w", "_".repeat(340)) }));
     for (settings, expected) in [
+        (format!("public_key = '{short}'"), "2,048 to 8,192 bits"),
         ("secret = '${SECRET}'".to_owned(), "like a variable"),
         (format!("public_key = '{set}'"), "`jwks_file`"),
         (format!("jwks = '{private}'"), "only public keys"),
