@@ -90,7 +90,7 @@ impl Dispatch {
 
     /// Handles the end of a pause of this node.
     pub(super) fn resume_after(&mut self, ledger: &Ledger<'_>, pause: Duration) {
-        self.serial.resume();
+        self.serial.end_turns();
         // The links may still seem to work, although the peers have given this node up.
         if pause > ledger.peers.hold / 2 {
             self.untried.doubt_all(ledger);

@@ -182,13 +182,8 @@ impl Serial {
         }
     }
 
-    pub(super) fn resume(&mut self) {
-        self.round_trips.resume();
-        self.end_turns();
-    }
-
     /// Lets all jobs wait for a new round, because this node may have missed jobs or their moves between peers.
-    fn end_turns(&mut self) {
+    pub(super) fn end_turns(&mut self) {
         self.round_trips.invalidate();
         let with_turn: Vec<_> = self
             .lines
@@ -224,9 +219,10 @@ impl Serial {
                 self.pass_on_heads(&mut ledger.effects.before_commit, other, node)
             }
             Replication::HasNotMet(other) => self.round_trips.set_unmet(node, other),
+            // A node that has returned meanwhile has sent its own heads, and would never replace these.
             Replication::HeadsOfAbsent(other, heads)
                 if ledger.peers.is_awaited(other, ledger.moment.now)
-                    || self.working.contains(other) =>
+                    || self.working.contains(other) && ledger.peers.holder(other).is_none() =>
             {
                 if self.outdated.insert(other.clone()) {
                     self.end_turns();
@@ -307,11 +303,6 @@ impl Serial {
             return Ok(());
         }
         self.follow_absent_nodes(ledger);
-        for node in self.round_trips.find_hung(ledger) {
-            let lines = self.lines.iter_mut();
-            self.unreviewed
-                .extend(lines.filter_map(|(id, line)| line.ignore_copies_of(&node).then_some(*id)));
-        }
         let confirmed = match self.follow_lease(ledger) {
             true => self.round_trips.confirmed(),
             false => 0,

@@ -130,7 +130,7 @@ impl Line {
 
     /// Ignores the copies of a peer that cannot report their ends, because their owners announce those jobs too.
     /// Returns whether the peer had a head.
-    pub(super) fn ignore_copies_of(&mut self, node: &NodeId) -> bool {
+    fn ignore_copies_of(&mut self, node: &NodeId) -> bool {
         let Some(index) = self.heads.iter().position(|peer| peer.node == *node) else {
             return false;
         };

@@ -2,12 +2,13 @@
 //!
 //! Channels keep their order, and a question or an answer follows the sender's heads. One round serves all
 //! jobs of a step. A node without serial jobs of its own begins none.
+//!
+//! A round waits for a silent peer until its channel ends, or it says that its store has stalled. Silence alone
+//! may come from a slow link, behind which the peer gives turns too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use tidings_identity::NodeId;
-use tokio::time::Instant;
 
 use crate::features::jobs::protocol::Replication;
 use crate::features::jobs::scheduler::ledger::Ledger;
@@ -17,7 +18,6 @@ pub(crate) struct RoundTrips {
     peers: BTreeMap<NodeId, Peer>,
     /// The last round that has begun.
     last: u64,
-    began: Option<Instant>,
     is_requested: bool,
     /// Earlier rounds no longer count, because jobs may have moved when a peer came or went.
     first_valid: u64,
@@ -26,9 +26,6 @@ pub(crate) struct RoundTrips {
 #[derive(Default)]
 struct Peer {
     confirmed: u64,
-    /// Since when it has owed an answer, and has given none.
-    silent_since: Option<Instant>,
-    is_hung: bool,
     /// Its last question, until that is answered.
     question: Option<u64>,
     has_asked: bool,
@@ -53,15 +50,15 @@ impl RoundTrips {
         self.first_valid = self.last + 1;
     }
 
-    /// Returns the last round that all peers have confirmed, apart from those that hang.
+    /// Returns the last round that all peers have confirmed.
     pub(crate) fn confirmed(&self) -> u64 {
-        let awaited = self.peers.values().filter(|peer| !peer.is_hung);
-        awaited.map(|peer| peer.confirmed).min().unwrap_or(u64::MAX)
+        let rounds = self.peers.values().map(|peer| peer.confirmed);
+        rounds.min().unwrap_or(u64::MAX)
     }
 
     /// Whether a peer has a working store, so that each round brings its heads.
     pub(super) fn answers(&self, node: &NodeId) -> bool {
-        self.peers.get(node).is_some_and(|peer| !peer.is_hung)
+        self.peers.contains_key(node)
     }
 
     /// Whether a peer answers rounds, and has all heads that an absent node has sent it.
@@ -75,29 +72,6 @@ impl RoundTrips {
         {
             peer.unmet.insert(other.clone());
         }
-    }
-
-    /// Returns the peers that have now owed an answer for a whole hold, for example because their disks hang.
-    pub(super) fn find_hung(&mut self, ledger: &Ledger<'_>) -> Vec<NodeId> {
-        let now = ledger.moment.now;
-        let hold = ledger.peers.hold.max(SILENCE_MIN);
-        // A peer that hangs with a copy holds up its key, and only a round shows that.
-        self.is_requested |= ledger.tables.summary.serial_jobs > 0
-            && self.began.is_some_and(|began| now >= began + hold);
-        let peers = self.peers.iter_mut();
-        peers
-            .filter_map(|(node, peer)| {
-                let is_overdue = now >= peer.silent_since? + hold;
-                (is_overdue && !std::mem::replace(&mut peer.is_hung, true)).then(|| node.clone())
-            })
-            .collect()
-    }
-
-    /// A pause of this node does not count as silence of its peers.
-    pub(super) fn resume(&mut self) {
-        self.peers
-            .values_mut()
-            .for_each(|peer| peer.silent_since = None);
     }
 
     pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
@@ -136,8 +110,6 @@ impl RoundTrips {
             .filter(|peer| round > peer.confirmed)
         {
             peer.confirmed = round.min(self.last);
-            peer.silent_since = None;
-            peer.is_hung = false;
         }
     }
 
@@ -156,7 +128,6 @@ impl RoundTrips {
             let awaited = known.filter(|node| ledger.peers.is_awaited(node, ledger.moment.now));
             absent.extend(awaited.chain(working).cloned());
             self.last += 1;
-            self.began = Some(ledger.moment.now);
         }
         for (node, peer) in &mut self.peers {
             for other in &absent {
@@ -171,9 +142,6 @@ impl RoundTrips {
                     .before_commit
                     .send(node, Replication::Round(self.last));
             }
-            if peer.confirmed < self.last {
-                peer.silent_since.get_or_insert(ledger.moment.now);
-            }
             if let Some(round) = peer.question.take() {
                 ledger
                     .effects
@@ -186,5 +154,3 @@ impl RoundTrips {
 
 /// Only a faulty peer names more.
 const UNMET_MAX: usize = 4_096;
-/// The hold may be zero, but a peer needs time to answer.
-const SILENCE_MIN: Duration = Duration::from_secs(10);

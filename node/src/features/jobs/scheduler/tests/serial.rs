@@ -156,14 +156,17 @@ fn peer_that_has_missed_a_departure_does_not_hold_up_a_key() {
 }
 
 #[test]
-fn copy_on_a_hung_store_does_not_wedge_its_key() {
+fn silent_peer_holds_a_key_until_it_says_that_its_store_has_stalled() {
     let mut cluster = with_workers(2);
     let [_, second] = [(); 2].map(|()| cluster.submit(turn("a")));
     cluster.nodes[1].is_suspended = true;
     cluster.answer(0, done());
+    cluster.pass(HOLD);
+    cluster.pass(HOLD);
     assert_eq!(offered(&cluster), []);
-    cluster.pass(HOLD);
-    cluster.pass(HOLD);
+    let stall = Input::Messages(name(1), vec![Replication::Hello(None).into()]);
+    cluster.nodes[0].inputs.push(stall);
+    cluster.run();
     assert_eq!(offered(&cluster), [second]);
 }
 
