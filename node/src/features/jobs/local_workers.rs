@@ -672,10 +672,21 @@ impl LocalWorkers {
         let is_reserved =
             worker.is_some_and(|worker| offer.is_invited && worker.end_invitation(from));
         // A new owner may not know that the job is running here, or is done.
+        let is_of_earlier_job =
+            |generation: Option<u64>| generation.is_some() && generation < offer.generation;
         if self.adopt(from, id, number) {
+            // The attempt of an earlier job with this key gives way, and its end gives the offer back.
+            if let Some(attempt) = self.attempts.get_mut(&self.by_job[&id])
+                && is_of_earlier_job(attempt.generation)
+            {
+                attempt.generation = offer.generation;
+                self.receive(from, Order::Stop(id, StopReason::Superseded), now);
+            }
             return;
         }
-        if let Some(done) = self.outcomes.result(id, number) {
+        if let Some(done) = self.outcomes.result(id, number)
+            && !matches!(&done, Report::Ended(.., remarks) if is_of_earlier_job(remarks.generation))
+        {
             return self.send(from, done);
         }
         if self.outcomes.take_denial(from, id, number) {

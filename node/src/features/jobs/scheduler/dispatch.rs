@@ -367,17 +367,18 @@ impl Dispatch {
                 self.stops.lose((node, id, number), None, ledger.moment.now);
                 self.lose(ledger, (node, id, number), Duration::ZERO)?;
             }
-            Report::Ended(id, number, mut outcome, remarks) => {
+            Report::Ended(id, number, outcome, remarks) => {
                 let is_other = |row: Row| row.record.generation() != remarks.generation;
-                if remarks.generation.is_some()
-                    && outcome.is_retained()
-                    && ledger.tables.row(id)?.is_some_and(is_other)
-                {
-                    // The outcome belongs to a different job with the same key.
-                    outcome = Outcome::Released;
-                }
                 self.stops.end(&mut self.serial, node, id, number);
-                let was_followed = self.attempts.number(node, id).is_some();
+                let followed = self.attempts.number(node, id);
+                if remarks.generation.is_some() && ledger.tables.row(id)?.is_some_and(is_other) {
+                    // The outcome belongs to another job with this key, and may have crossed the offer of this one.
+                    ledger.send(node, Order::Settled(id, number));
+                    if let Some(number) = followed {
+                        self.attempts.inquire(ledger, node.clone(), id, number);
+                    }
+                    return Ok(());
+                }
                 if let Outcome::Done(result) = &outcome {
                     self.take_attempt(node, id);
                     finish(ledger, node, id, number, result.clone())?;
@@ -385,7 +386,7 @@ impl Dispatch {
                     self.end_attempt(ledger, (node, id, number), &outcome, remarks)?;
                 }
                 if outcome.is_retained()
-                    && (was_followed || !self.attempts.pass_on(node, id, number))
+                    && (followed.is_some() || !self.attempts.pass_on(node, id, number))
                 {
                     ledger.send(node, Order::Settled(id, number));
                 }

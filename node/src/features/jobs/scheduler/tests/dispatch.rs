@@ -1,4 +1,5 @@
 use super::*;
+use crate::features::jobs::protocol::Remarks;
 use crate::features::resume_key::Mark;
 
 /// Returns the topics in the order in which a worker gets these jobs of agents.
@@ -242,4 +243,21 @@ fn attempt_that_fails_on_the_former_node_while_it_is_resumed_counts_once() {
     assert_eq!(tell_from_new_node(resumed), Some(JobState::Running));
     let ended = Report::ended(id, 1, Outcome::Abandoned);
     assert_eq!(tell_from_new_node(ended), Some(JobState::Waiting));
+}
+
+#[test]
+fn outcome_of_an_earlier_job_with_the_key_does_not_end_the_attempt() {
+    let mut cluster = Cluster::new(1);
+    cluster.add_worker(0, 2);
+    let id = cluster.submit(job());
+    let earlier = Remarks {
+        generation: cluster.offers[0].0.generation.map(|order| order - 1),
+        ..Remarks::default()
+    };
+    let crossing = Report::Ended(id, 1, Outcome::Released, earlier);
+    for report in [crossing, Report::Running(id, 1, None, None)] {
+        cluster.tell(0, JobMessage::Report(report));
+    }
+    assert_eq!(cluster.offers.len(), 1);
+    assert_eq!(cluster.state(0, id), Some(JobState::Running));
 }
