@@ -1,4 +1,4 @@
-//! What membership needs from the network. It opens no socket itself.
+//! The interface through which membership uses the network. Membership opens no socket itself.
 
 use std::net::SocketAddr;
 use std::time::Duration;

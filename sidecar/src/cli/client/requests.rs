@@ -15,7 +15,7 @@ pub(crate) struct Requests {
     failover: Failover,
     server: Address,
     pub(crate) client: Client,
-    /// What the node must support, in words.
+    /// The name of the feature that the node must support, for error messages.
     feature: &'static str,
 }
 
